@@ -16,6 +16,7 @@ from minibroker.testing.processes.table import session_processes
 
 from ..support.order_service import COMMAND, charged
 from ..support.platforms import requires
+from ..support.ports import free_ports
 from ..support.servers.serve import environment
 from ..support.waiting import TIMEOUT, wait_until
 
@@ -40,6 +41,26 @@ with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as conn
         time.sleep(0.01)
     assert channel.basic_get("own")[2] == b"transient"
     assert ledger.read_text() == "7\\n", ledger.read_text().split()
+"""
+API = """
+import os, socket, sys, pika
+channel = pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])).channel()
+channel.confirm_delivery()
+channel.queue_declare("out", durable=True)
+server = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+while client := server.accept()[0]:
+    try:
+        channel.basic_publish("", "out", b"7")
+        client.send(b"202")
+    except pika.exceptions.AMQPError:
+        client.send(sys.argv[2].encode())
+"""
+API_TEST = """
+import os, socket, sys, uuid, pika
+print("request", uuid.uuid4())
+assert socket.create_connection(("127.0.0.1", sys.argv[1])).recv(3) == b"202", "the API has failed"
+with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as connection:
+    assert connection.channel().basic_get("out")[2], "the order is lost"
 """
 
 
@@ -100,6 +121,7 @@ class TestApplications:
         assert done.returncode == 5
         assert done.stderr.endswith("order_service.py`:\nconsuming\nstopped\n")
 
+    @full
     def test_a_failed_application_fails_a_command_that_passes(self, run):
         test = "rabbitmqctl -q stop_app; until test -e gone; do sleep 0.02; done; sleep 0.1"
         done = run(f"{service('exit')}; touch gone; exit 4", "--", "sh", "-c", test)
@@ -182,8 +204,26 @@ class TestExploration:
 
     @full
     def test_a_supervised_application_may_exit(self, run):
-        done = run(*EXPLORE, "--explore", "--supervised", service("exit"))
-        assert done.stdout == "4 points explored (5 reruns), 0 skipped: no problem found\n"
+        done = run(*EXPLORE, "--explore", "--supervised", service("exit", "slow"))
+        assert done.stdout == "5 points explored (6 reruns), 0 skipped: no problem found\n"
+
+    @full
+    @pytest.mark.parametrize(
+        ("answer", "fault", "status", "title"),
+        [
+            ("503", "nack", 0, "Note: error in the caller"),
+            ("503", "lose-confirm", 0, "Note: error in the caller"),
+            ("202", "nack", 1, "1. ignored nack"),
+        ],
+    )
+    def test_a_failed_publish_is_a_problem_unless_the_caller_is_told(
+        self, run, answer, fault, status, title
+    ):
+        port = str(*free_ports(1))
+        app = f"--app={shlex.join([*python(API)[1:], port, answer])}", f"--wait-for=:{port}"
+        done = run(*EXPLORE, f"--case={fault}:out:1", *app, *python(API_TEST), port)
+        assert (done.returncode, done.stdout.partition(" (")[0]) == (status, title), done.stdout
+        assert ("not connected again" in " ".join(done.stdout.split())) == (fault != "nack")
 
     @full
     def test_a_test_that_waits_forever_is_ended(self, run):
@@ -214,6 +254,7 @@ class TestExploration:
                 marks=full,
             ),
             (["--reset=echo no database; false"], 2, "status 1. Its output:\nno database"),
+            pytest.param(["--case=nack:x:1"], 1, "cases are:\n  lose-ack:orders:1", marks=full),
             (["--data=queues"], 2, "omit --data"),
             (["--explore-option=supervise=True"], 2, "did you mean 'supervised'"),
         ],

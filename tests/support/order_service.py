@@ -3,6 +3,9 @@
 Its arguments select mistakes and features:
 
 - `early-ack`, `memory`: It acks before the work, or deduplicates in memory.
+- `mark`: It records an order as seen before the work, and skips it the second time.
+- `spawn`: It starts a child process for each job, and ignores its failure.
+- `slow`: A job takes time. That is implied by the arguments that need it.
 - `exit`: It exits with status 3 when it loses its connection.
 - `lock`: It does not start if its lock file exists.
 - `pool`, `requeue`: A child process does the work. Without `requeue`, a failed job is acked.
@@ -33,8 +36,14 @@ def charged(directory="."):
 
 
 def work(order):
+    if "spawn" in FLAGS:
+        return not subprocess.call([sys.executable, "-S", "-c", f"import time; time.sleep({JOB_SECONDS})"])
+    if "mark" in FLAGS:
+        if Path(order).exists():
+            return False
+        Path(order).touch()
     if "pool" not in FLAGS:
-        time.sleep(JOB_SECONDS * ("early-ack" in FLAGS))
+        time.sleep(JOB_SECONDS * bool(FLAGS & {"early-ack", "mark", "slow"}))
         return True
     with suppress(OSError):
         children[-1].stdin.write(order.encode() + b"\n")

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import argparse
 import sys
-import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 from ...common.safe_text import safe_message
@@ -20,8 +19,6 @@ from ..rabbitmq_tools.errors import Failure
 from ..rabbitmq_tools.nodes import NodeDirectory
 from .run_broker import report
 
-NOTICE_AFTER = 10.0
-"""Seconds after which a slow start is reported."""
 SHOWN_LINES = 200
 
 
@@ -35,7 +32,11 @@ class Application(NamedTuple):
     def readiness(self) -> Readiness:
         """The condition for starting the next application, or the command."""
         ports = {each: port for each in self.conditions if (port := _port_in(each))}
-        return Readiness([it for it in self.conditions if it not in ports], list(ports.values()))
+        queues = [each for each in self.conditions if each not in ports]
+        return Readiness(queues, list(ports.values()), on_delay=self._report_delay)
+
+    def _report_delay(self, text: str) -> None:
+        report(text if self.conditions else f"{text}; --wait-for selects another condition")
 
 
 def _port_in(condition: str) -> int | None:
@@ -64,19 +65,6 @@ class AddCondition(argparse.Action):
             raise argparse.ArgumentError(self, "a queue name or a port such as :8000 is required")
         *others, last = namespace.app
         namespace.app = [*others, last._replace(conditions=(*last.conditions, values))]
-
-
-@contextmanager
-def noting_slow_start(application: Application) -> Iterator[None]:
-    """Report it if the start in a `with` block takes long."""
-    hint = "" if application.conditions else " to connect; --wait-for selects another condition"
-    timer = threading.Timer(NOTICE_AFTER, report, [f"waiting for `{application.line}`{hint}"])
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
-        timer.join()
 
 
 def report_with_output(text: str) -> None:
@@ -117,8 +105,7 @@ def run_beside(
             command = stack.enter_context(closing(Command(application.line, environment)))
             groups.append(group := ProcessGroup(command))
             stack.callback(group.stop)
-            with noting_slow_start(application):
-                application.readiness.wait(group, subscriptions)
+            application.readiness.wait(group, subscriptions)
         status = run()
         failed = {each.command: code for each in groups if (code := each.leader.poll())}
     if status or failed:

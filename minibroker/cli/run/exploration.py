@@ -81,6 +81,10 @@ def _conclude(
     summary = Summary(records, lambda text, **_: print(text), is_verbose=True)
     sys.stderr.flush()
     summary.write_counts(summary.write_findings(), "", f" in the test, because {result.obstacle}")
+    if result.notice and not result.explored:
+        print(
+            "Its cases are:", *(f"  {each}" for each in dict.fromkeys(result.open_cases)), sep="\n"
+        )
     if result.detail:
         print(indent(result.detail, "  "), RESET_HINT, sep="\n")
     summary.write_warnings(SETTLE_CALL)

@@ -20,7 +20,6 @@ from ...testing.processes.addresses import subscriptions_of
 from ...testing.processes.group import Command, ProcessGroup, describe_exit
 from ...testing.processes.readiness import SHOWN_LINES, NotReady, with_output
 from ...testing.processes.supervised import ApplicationProcess
-from .applications import noting_slow_start
 from .command import CannotRun, shell_status
 from .server_thread import ServerThread
 from .setup import running_broker
@@ -97,8 +96,7 @@ class CommandRunner:
             process = ApplicationProcess(command, each.readiness, subscriptions, broker.faults)
             processes.append(process)
             stack.callback(_close, process)
-            with noting_slow_start(each):
-                process._start()
+            process._start()
             process._is_supervised = run.trial.options.supervised
         return processes
 
@@ -115,7 +113,7 @@ class CommandRunner:
                 reason = self._wait(group, run)
             finally:
                 group.stop()
-        status = group.leader.returncode
+        status, run.output = group.leader.returncode, command.output()
         self.status, self.failure = shell_status(status), f"{command} {describe_exit(status)}"
         if reason or status:
             output = command.output(FAILURE_LINES)

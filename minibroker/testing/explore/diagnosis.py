@@ -17,6 +17,7 @@ REORDERED = (
     "assert their order"
 )
 NO_RECONNECT, RECONNECT_LOOP, STALLED = "no reconnect", "reconnect loop", "stalled consumer"
+NOT_IDEMPOTENT = "not idempotent"
 
 DID_NOT_WAIT = (
     "the test failed before the application had recovered, so it may not wait long enough"
@@ -94,9 +95,10 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
             "each new connection"
         )
     else:
+        example = "" if origin.process else ", as aio_pika.connect_robust does"
         text = (
             f"{subject} did not connect again: check that it notices a lost connection, and "
-            "connects in a loop, as aio_pika.connect_robust does. If it waits longer than "
+            f"connects in a loop{example}. If it waits longer than "
             f"{trial.options.reconnect_timeout:g} s, set reconnect_timeout"
         )
     return Cause(NO_RECONNECT, trial.places.of_queue(consumer.queue), text, site=origin.site)
@@ -162,6 +164,10 @@ def _not_silent(evidence: Evidence, reason: str) -> Cause:
     is_publish = evidence.point.failure.kind == "publish"
     advice = "publish again" if is_publish else "reconnect and try again"
     text = f"{reason}, so this is not a silent loss: check that callers handle it, or {advice}"
+    trial, application = evidence.trial, evidence.application
+    lost = set(map(application.origin_of, trial.returning.dropped if trial.returning else ()))
+    if any(each.process for each in lost - trial.reconnected):
+        text += ". The application has not connected again: check that it does for its next publish"
     verdict = Verdict.NOTE if evidence.trial.options.allow_publish_errors else Verdict.PROBLEM
     return Cause("error in the caller", evidence.place, text, verdict=verdict)
 
@@ -204,7 +210,8 @@ def _restart_losses(evidence: Evidence) -> Iterator[Cause]:
         elif missed:
             yield _transient(lost, f"so a later message did not reach queue {missed[0][1]!r}")
     for message, place in trial.losses.messages.items():
-        text = f"{name_of(message)} was lost in the restart: publish it with delivery_mode=2"
+        how = "publish it with delivery_mode=2, which many clients call persistent"
+        text = f"{name_of(message)} was lost in the restart: {how}"
         site = evidence.application.origin_of(trial.publishes.cases[message].connection).site
         yield Cause("transient message", place, text, message, site=site)
 
@@ -322,13 +329,27 @@ def _lost_with_child(evidence: Evidence) -> Cause | None:
         return None
     if evidence.extra_backlog[evidence.place]:
         return None
-    if evidence.is_due_to_early_ack():
-        return _ack_before(evidence, evidence.name, evidence.place)
     how = "requeue or retry a job whose process has died"
     if evidence.is_celery_task:
-        how = "set task_reject_on_worker_lost = True"
+        how = "set task_reject_on_worker_lost = True, with task_acks_late"
     text = f"{evidence.name} was settled although its child process had died, and was lost: {how}"
     return evidence.of_consumer("job lost with its process", evidence.place, text)
+
+
+def _interrupted_job(evidence: Evidence) -> Cause | None:
+    if not (evidence.point.failure.interrupts_job and evidence.trial.has_extra_deliveries()):
+        return None
+    text = (
+        f"{evidence.name} was interrupted, and its second attempt did not give the right result: "
+        "make each step of the job safe to repeat, and record a job as done only after its work"
+    )
+    return evidence.of_consumer(NOT_IDEMPOTENT, evidence.place, text)
+
+
+def _reported_lost_confirm(evidence: Evidence) -> Cause | None:
+    if evidence.fault != "lose-confirm" or not evidence.is_command or evidence.trial.inputs:
+        return None
+    return _not_silent(evidence, "the test failed although the message was stored")
 
 
 def _ignored_nack(evidence: Evidence) -> Cause | None:
@@ -338,12 +359,6 @@ def _ignored_nack(evidence: Evidence) -> Cause | None:
         return _not_silent(
             evidence, "the test noticed the failed publish before the missing message"
         )
-    if evidence.is_command and not (evidence.trial.inputs or evidence.has_timed_out):
-        text = (
-            f"{evidence.name} was not confirmed, and was not published again: check in the test's "
-            "output that the application has reported the failure to its caller"
-        )
-        return _not_silent(evidence, "")._replace(name="failed publish", text=text)
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
         "and retry after a nack or a lost connection, or report the failure to the caller"
@@ -403,7 +418,7 @@ def _duplicate(evidence: Evidence) -> Cause | None:
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
         f"storing the IDs of handled messages together with their effects{_counting(evidence)}"
     )
-    return evidence.of_consumer("not idempotent", duplicates[message], text, message)
+    return evidence.of_consumer(NOT_IDEMPOTENT, duplicates[message], text, message)
 
 
 def _duplicate_publish(evidence: Evidence) -> Cause | None:
@@ -478,6 +493,7 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _stalled,
     _left_in_queue,
     _early_ack,
+    _interrupted_job,
     _ignored_nack,
     _skipped_publish,
     _new_message_id,
@@ -487,6 +503,7 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _own_requeue,
     _redelivered_flag,
     _any_restart_loss,
+    _reported_lost_confirm,
 )
 """The checks for each cause. An earlier cause often produces the symptoms of later ones."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections import Counter
 from collections.abc import Callable, Collection
@@ -15,7 +16,7 @@ from ..libraries import Role, role_of
 from ..waiting.settling import NotSettled
 from ..watching.messages import MessageView
 from .application import Application
-from .failures import CRASH_CHILDREN, Event, Point
+from .failures import CRASH_IN_JOB, Event, Point
 from .traffic import Input
 from .trial import Trial, Variant
 
@@ -70,6 +71,8 @@ class Run:
     reports: list[Any] = field(default_factory=list)
     is_command: bool = False
     """Whether the test is another program, whose exceptions and stacks are unknown."""
+    output: str = ""
+    """The output of that program."""
 
     @property
     def failed(self) -> bool:
@@ -91,6 +94,10 @@ def _lines_of(error: BaseException | None) -> list[tuple[str, int]]:
     return [(it.f_code.co_filename, line) for it, line in frames if role_of(it) is Role.USER]
 
 
+def _output_lines(output: str) -> set[str]:
+    return set(re.sub(r"\d+\.\d+", "", output).splitlines())  # durations may coincide
+
+
 class Evidence:
     """A run that has failed after its fault.
 
@@ -100,7 +107,9 @@ class Evidence:
         rerun: Repeats the run with a variant of its failure.
     """
 
-    def __init__(self, run: Run, known: Collection[str], rerun: Callable[[Variant], Run]) -> None:
+    def __init__(
+        self, run: Run, known: Collection[str], rerun: Callable[[Variant | None], Run]
+    ) -> None:
         trial = self.trial = run.trial
         assert trial.reference is not None
         assert trial.application is not None
@@ -114,7 +123,7 @@ class Evidence:
         self.name = name_of(trial.target_message)
         self.raised, self.caller_error = run.raised, run.caller_error
         self.has_timed_out, self.is_command = run.has_timed_out, run.is_command
-        self._known, self._rerun = known, rerun
+        self._known, self._rerun, self._output = known, rerun, run.output
         self.extra_backlog: Counter[str] = trial.end.backlog - self.reference.end.backlog
 
     @property
@@ -149,8 +158,8 @@ class Evidence:
 
     @property
     def is_celery_task(self) -> bool:
-        """Whether the message of the fault follows Celery's protocol."""
-        return "task" in self.trial.target_message.headers
+        """Whether the message of the fault, or one that its client holds, is a Celery task."""
+        return any("task" in it.headers for it in [self.trial.target_message, *self.trial.inputs])
 
     def passes_without_flag(self) -> bool:
         """Return whether the test passes if the withheld message is not marked as redelivered."""
@@ -159,6 +168,11 @@ class Evidence:
 
     def is_reported_in_result(self) -> bool:
         """Return whether the test fails elsewhere, or not at all, if the loss is silent."""
+        if self.is_command and not (self.has_timed_out or self.trial.inputs):
+            # The lines that differ between two runs with the same fault, such as times, are noise.
+            runs = self._rerun(None), self._rerun(Variant.SILENT_LOSS)
+            repeated, silent = (_output_lines(each.output) for each in runs)
+            return not runs[1].failed or not _output_lines(self._output) & repeated <= silent
         if self.has_timed_out or self.raised is None:
             return False
         again = self._rerun(Variant.SILENT_LOSS)
@@ -166,8 +180,8 @@ class Evidence:
 
     def is_due_to_early_ack(self) -> bool:
         """Return whether a crash fails the test because of an ack that had taken effect."""
-        if self.fault == CRASH_CHILDREN:
-            return EARLY_ACK in self._known
+        if self.fault == CRASH_IN_JOB:
+            return not self.trial.has_extra_deliveries()
         if self.fault == "crash-before-ack":  # an earlier message may have lost its work
             return self.point.number > 1 and EARLY_ACK in self._known
         if self.fault != "crash-after-ack":

@@ -10,7 +10,7 @@ from functools import cache, partial
 from ...common.real_time import monotonic
 from ..processes.group import CAN_FIND_CHILDREN
 from .diagnosis import NO_RECONNECT, RECONNECT_LOOP, STALLED, diagnose
-from .evidence import Cause, Evidence, Run, Verdict
+from .evidence import EARLY_ACK, Cause, Evidence, Run, Verdict
 from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
 from .findings import Finding, describe
 from .trial import Trial, Variant
@@ -20,6 +20,7 @@ CONFIRMATIONS = 2
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
+CONTROL = "excluded, because Celery's control messages and direct replies may be lost by design"
 IN_FIXTURE = "the event occurs in a fixture or at start-up, and faults apply only during the test"
 OUTLIVES_TEST = (
     "the connection outlives the test, as in a global pool; if the application replaces it after a "
@@ -27,9 +28,9 @@ OUTLIVES_TEST = (
 )
 CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
 NO_CHILDREN = "on Windows, child processes cannot be killed separately"
-IDLE_CHILDREN = (
-    "no message was redelivered after the child processes had been killed, so they may have been "
-    "idle: let the job take longer, such as 0.2 seconds"
+MISSED_JOB = (
+    "no message was delivered again after the kill, so it may have missed the job: let the job "
+    "take longer, such as 0.2 seconds"
 )
 SURVIVED_CRASH = "the crash could not end the work of {}"
 NOT_REACHED = "the event did not occur in the rerun"
@@ -159,7 +160,7 @@ class Explorer:
 
     def _why_omitted(self, event: Event, failure: Failure) -> str:
         if event.is_excluded or self._options.excludes_fault(failure.name):
-            return EXCLUDED
+            return CONTROL if event.is_control else EXCLUDED
         if event.in_fixture:
             return IN_FIXTURE
         if event.outlives_test:
@@ -219,8 +220,8 @@ class Explorer:
         survivor = next((text for it, text in survivors.items() if it not in trial.unrelated), "")
         if survivor and point.failure.name == "crash-after-ack":
             self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
-        elif point.failure.name == CRASH_CHILDREN and not trial.has_extra_deliveries():
-            self._result.skipped[IDLE_CHILDREN] += 1
+        elif point.failure.interrupts_job and not trial.has_extra_deliveries():
+            self._result.skipped[MISSED_JOB] += 1
         else:
             self._result.explored += 1
             self._result.unfinished += trial.end.was_unfinished
@@ -234,6 +235,8 @@ class Explorer:
             failure = other.failure
             if cause.name == RECONNECT_LOOP:
                 return failure.name != "crash-after-ack"
+            if cause.name == EARLY_ACK and failure.interrupts_job:  # the job starts after the ack
+                return other.place == point.place
             if cause.name == NO_RECONNECT:
                 return failure.is_restart if point.failure.is_restart else failure.disconnects
             is_similar = (failure.kind, other.place) == (point.failure.kind, point.place)

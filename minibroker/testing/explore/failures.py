@@ -8,14 +8,21 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..faults.case import Case, Kind
 from ..faults.fault import Fault
+from ..waiting.activity import matches_any
 
 if TYPE_CHECKING:
     from .application import Application
     from .trial import Trial
 
-CRASH_CHILDREN = "crash-children"
+CRASH_IN_JOB, CRASH_CHILDREN = "crash-in-job", "crash-children"
+CONTROL_TRAFFIC = ("*.pidbox", "celeryev", "celeryev.*", "amq.rabbitmq.reply-to*")
 CLEAN_RESTART = " It closed the connections with 320, and then refused new ones for a while."
 ABRUPT_RESTART = " It dropped the connections, and then refused new ones for a while."
+
+
+def is_control_traffic(name: str) -> bool:
+    """Return whether the messages of a queue or an exchange may be lost by design."""
+    return matches_any(name, CONTROL_TRAFFIC)
 
 
 @dataclass(slots=True)
@@ -27,6 +34,8 @@ class Event:
     number: int
     """The position among the events of this kind and place, from 1."""
     is_excluded: bool = False
+    is_control: bool = False
+    """Whether the event is excluded because its message may be lost by design."""
     in_fixture: bool = False
     outlives_test: bool = False
     """Whether the connection is older than the run."""
@@ -42,7 +51,9 @@ class Event:
     can_crash: bool = False
     """Whether the client is a consumer that the test kit can start again."""
     job_seconds: float | None = None
-    """For a delivery to a process that has child processes, the time until its ack."""
+    """For a delivery to a process, the time until its ack."""
+    has_children: bool = False
+    """Whether that process has child processes."""
 
     @classmethod
     def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
@@ -60,6 +71,7 @@ class Event:
             place,
             number,
             is_excluded=is_excluded,
+            is_control=all(map(is_control_traffic, case.queues or (case.exchange,))),
             in_fixture=not number,
             outlives_test=application.outlives_test(case.connection),
             is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
@@ -85,6 +97,11 @@ class Failure(NamedTuple):
     def is_crash(self) -> bool:
         """Whether the failure kills a consumer."""
         return self.name.startswith("crash")
+
+    @property
+    def interrupts_job(self) -> bool:
+        """Whether the failure kills processes between a delivery and its ack."""
+        return self.is_crash and self.kind == "delivery"
 
     @property
     def is_restart(self) -> bool:
@@ -164,13 +181,20 @@ FAILURES = (
         "The consumer died just before it acked {message} from {place}, and was started again.",
         lambda fault, *_: fault.lose_ack().crash_consumer(),
     ),
+    # Only the application knows when a job starts, but the ack shows when it ends.
+    Failure(
+        CRASH_IN_JOB,
+        "delivery",
+        "The consumer died while it was working on {message} from {place}, and was started again.",
+        lambda fault, _, point: fault._crash_later(point.job_seconds / 2, only_children=False),
+        lambda event: event.job_seconds is not None,
+    ),
     Failure(
         CRASH_CHILDREN,
         "delivery",
         "The consumer's child processes were killed while it had {message} from {place}.",
-        # Only the application knows when a child starts the job, but the ack shows when it ends.
-        lambda fault, _, point: fault._crash_children(point.job_seconds / 2),
-        lambda event: event.job_seconds is not None,
+        lambda fault, _, point: fault._crash_later(point.job_seconds / 2, only_children=True),
+        lambda event: event.has_children,
     ),
 )
 """In the order of exploration. An earlier result can explain a later one, or replace it."""

@@ -13,10 +13,8 @@ from ...model.connection import Connection
 from ..faults.trigger import connection_matches
 from ..matching import require_list
 from ..waiting.activity import matches_any
-from .failures import FAILURE_NAMES
+from .failures import FAILURE_NAMES, is_control_traffic
 
-CONTROL_TRAFFIC = ("*.pidbox", "celeryev", "celeryev.*", "amq.rabbitmq.reply-to*")
-"""Queues and exchanges whose messages may be lost by design."""
 LISTS = ("exclude_connections", "exclude_queues", "exclude_faults", "include_connections")
 
 
@@ -71,7 +69,7 @@ class Options:
     def excludes_queue(self, name: str) -> bool:
         """Return whether a queue or an exchange is exempt from faults."""
         is_listed = self._matches("exclude_queues", lambda pattern: matches_any(name, [pattern]))
-        return is_listed or matches_any(name, CONTROL_TRAFFIC)
+        return is_listed or is_control_traffic(name)
 
     def lists(self, option: str, connection: Connection) -> bool:
         """Return whether `include_connections` or `exclude_connections` names a connection."""

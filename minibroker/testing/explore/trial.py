@@ -178,6 +178,7 @@ class Trial:
 
     def detach(self) -> None:
         """Stop observing the brokers."""
+        self._jobs.close()
         while self._undo:
             self._undo.pop()()
         if self.target is not None and self.application is not None:

@@ -290,33 +290,35 @@ class Fault:
             ValueError: The trigger is not an ack.
         """
         faults = self._faults
-
-        def after_event(case: Case) -> None:
-            owner = faults._owner_of(case.connection)
-            assert owner is not None
-            owner.crash()
-            connections = faults.broker._model.connections()
-            faults._drop_connections(
-                (each for each in connections if faults._owner_of(each) is owner), CRASHED
-            )
-
         patch_acks(faults.broker)
         action = Action(
             "crash_consumer()",
-            after=after_event,
+            after=self._crash,
             applies=lambda case: faults._owner_of(case.connection) is not None,
             precondition="a consumer that broker_consumer or broker.consumers() runs",
         )
         return self._add_action(action, ("ack",))
 
-    def _crash_children(self, delay: float) -> Fault:
-        """Kill the child processes of a consumer, some seconds after a delivery to it."""
+    def _crash(self, case: Case) -> None:
+        faults = self._faults
+        with faults.lock:
+            if (owner := faults._owner_of(case.connection)) is not None:
+                owner.crash()
+                connections = faults.broker._model.connections()
+                own = (each for each in connections if faults._owner_of(each) is owner)
+                faults._drop_connections(own, CRASHED)
 
-        def later(case: Case) -> None:
+    def _crash_later(self, delay: float, only_children: bool) -> Fault:
+        """Kill a consumer's processes, some seconds after a delivery to it."""
+
+        def kill_children(case: Case) -> None:
             if (process := self._faults._origins[case.connection].process) is not None:
                 process._kill_children()
 
-        return self._add_action(Action("crash_children()", later=later, delay=delay), ("delivery",))
+        text, later = (
+            ("crash_children()", kill_children) if only_children else ("crash()", self._crash)
+        )
+        return self._add_action(Action(text, later=later, delay=delay), ("delivery",))
 
     def block(self, duration: Duration) -> Fault:
         """Block all publishers for a time; see `Faults.block`.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -27,6 +28,7 @@ CAN_FIND_CHILDREN = sys.platform != "win32"
 POLL_INTERVAL = 0.02
 MAX_OUTPUT = 1 << 20
 """The number of bytes at the end of a command's output that are read."""
+_COLOUR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 
 def describe_exit(status: int) -> str:
@@ -82,7 +84,7 @@ class Command:
         if (text := self._final_output) is None:
             with self.output_file.open("rb") as file:
                 file.seek(max(self.size() - MAX_OUTPUT, start))
-                text = file.read().decode(errors="replace")
+                text = _COLOUR.sub("", file.read().decode(errors="replace"))
         rows = text.splitlines()
         if lines is not None and len(rows) > lines:
             rows = ["...", *rows[-lines:]]

@@ -15,6 +15,7 @@ from .sockets import Ports
 
 CONSUMER_QUIET, PUBLISHER_QUIET = 0.1, 2.0
 """Seconds in which an application may add a further consumer, and its first one."""
+NOTICE_AFTER = 8.0
 SHOWN_LINES = 40
 
 
@@ -36,12 +37,15 @@ class Readiness:
     must_consume: bool = False
     """Whether it must have a consumer. Otherwise, an application that only connects is ready."""
     timeout: float = 120.0
+    on_delay: Callable[[str], object] | None = None
+    """Receives a description of the unmet condition, once, if the start takes long."""
 
     def wait(self, group: ProcessGroup, subscriptions: Callable[[], Subscriptions]) -> None:
         """Block until an application is ready. Raises `NotReady`."""
         holder_of = cache(group.holder_of)
         start = changed_at = monotonic()
         previous: list[set[str]] = []
+        notify = self.on_delay
         while True:
             status = group.leader.poll()
             own = [set(queues) for *ends, queues in subscriptions() if holder_of(Ports(*ends))]
@@ -54,13 +58,18 @@ class Readiness:
                 raise _not_ready(group, f"{describe_exit(status)}, and did not {goal}{hint}")
             if monotonic() > start + self.timeout:
                 raise _not_ready(group, f"did not {goal} within {self.timeout:g} seconds")
+            if notify is not None and monotonic() > changed_at + NOTICE_AFTER:
+                notify(f"waiting for {group.command} to {goal}")
+                notify = None
             time.sleep(POLL_INTERVAL)
 
     def _unmet(self, group: ProcessGroup, connections: list[set[str]], quiet: float) -> str:
         """Return the next step that the application must take, or ""."""
         consumed = set[str]().union(*connections)
         if self.queues or self.ports:
-            goals = [f"consume from queue {each!r}" for each in self.queues if each not in consumed]
+            others = ", ".join(sorted(repr(it) for it in consumed if not is_control_queue(it)))
+            hint = f" (it consumes from {others})" * bool(others)
+            goals = [f"consume from queue {it!r}{hint}" for it in self.queues if it not in consumed]
             closed = (each for each in self.ports if not group.holder_of(Ports(each)))
             return " or ".join([*goals, *(f"listen on port {each}" for each in closed)])
         if not connections:

@@ -78,7 +78,7 @@ def test_the_bug_is_found_and_the_correct_twin_passes(explore, name, bug):
     report = done.stdout + done.stderr
     assert (done.returncode, causes_in(done)) == ((1, [cause]) if cause else (0, [])), report
     reasons = set(re.findall(r"(?m)^  \d+ skipped: (.*)", done.stdout))
-    assert cause or reasons <= {"excluded"}, report
+    assert cause or all(each.startswith("excluded") for each in reasons), report
 
 
 def test_a_celery_task_is_lost_with_its_child_process(explore):

@@ -41,8 +41,11 @@ def row(flags, fault, outcome, *marks):
         row("early-ack", "crash-after-ack", "ack before the work", full),
         row("lock", "crash-after-ack", "no restart*PID file*FileExistsError"),
         row("exit", "lose-ack", "no reconnect*status 3*supervised=True*the connection is lost"),
-        row("exit supervised", "restart-before-delivery", None),
-        row("pool", "crash-children", "job lost with its process", children),
+        row("exit supervised", "restart-before-delivery", None, full),
+        row("pool", "crash-children", "job lost with its process", children, full),
+        row("spawn", "crash-children", "job lost with its process", children, full),
+        row("mark", "crash-in-job", "not idempotent*was interrupted"),
+        row("slow", "crash-in-job", None, full),
         row("pool requeue", "crash-children", None, children, full),
     ],
 )

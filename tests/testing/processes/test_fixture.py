@@ -98,7 +98,7 @@ def test_the_environment_has_the_address_of_the_broker(broker, start):
         (python("raise SystemExit('no database')"), {}, "status 1, and did not connect.*\nno data"),
         (python("pass"), {}, "it must stay in the foreground, and wrote no output"),
         (python("input"), {"port": 1}, "did not listen on port 1"),
-        (COMMAND, {"consumes": ["mail"], "timeout": 0.1}, "consume from queue 'mail' within 0.1 s"),
+        (COMMAND, {"consumes": ["mail"], "timeout": 0.1}, "from queue 'mail'.* within 0.1 s"),
     ],
 )
 def test_a_failed_start_names_the_cause(start, line, options, text):

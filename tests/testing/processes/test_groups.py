@@ -100,8 +100,8 @@ def test_no_process_is_left(start, end):
         wait_until(lambda: pids.isdisjoint(live_pids()))
 
 
-def test_the_output_is_shortened_and_may_have_any_encoding():
-    with running(r"printf 'one\ntwo\n\377\n' >&2; echo ready") as group:
+def test_the_output_is_shortened_and_may_have_colours_and_any_encoding():
+    with running(r"printf 'one\ntwo\n\033[31m\377\n' >&2; echo ready") as group:
         assert group.command.output(2) == "...\n\ufffd\nready"
         assert group.command.output(start=4).startswith("two")
     assert group.command.output().startswith("one")
