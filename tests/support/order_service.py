@@ -6,6 +6,7 @@ Its arguments select mistakes and features:
 - `mark`: It records an order as seen before the work, and skips it the second time.
 - `spawn`: It starts a child process for each job, and ignores its failure.
 - `slow`: A job takes time. That is implied by the arguments that need it.
+- `helper`: It has a child process that does no jobs.
 - `exit`: It exits with status 3 when it loses its connection.
 - `lock`: It does not start if its lock file exists.
 - `pool`, `requeue`: A child process does the work. Without `requeue`, a failed job is acked.
@@ -86,7 +87,7 @@ def serve():
 
 def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-    if "pool" in FLAGS:
+    if FLAGS & {"pool", "helper"}:
         start_child()
     if "lock" in FLAGS:
         Path("lock").touch(exist_ok=False)

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cache, partial
+from math import inf
 
 from ...common.real_time import monotonic
 from ..processes.group import CAN_FIND_CHILDREN
@@ -17,6 +18,8 @@ from .trial import Trial, Variant
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
+KILL_MOMENTS = (0.5, 0.8, 0.3)
+"""The fractions of a job's usual time at which to kill it, until one attempt hits the job."""
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
@@ -136,6 +139,12 @@ class Explorer:
         if (control := self._run(None)).failed:
             return control
         reference.places.find_generated(control.trial.places)
+        jobs = {
+            (it.place, it.number): it.job_seconds for it in control.trial.events if it.job_seconds
+        }
+        for each in reference.events:  # a busy machine may have slowed one of the runs down
+            if each.job_seconds:
+                each.job_seconds = min(each.job_seconds, jobs.get((each.place, each.number)) or inf)
         # A consumer that was just stopping at the end of one run is not a permanent one.
         counts, again = reference.end.consumer_counts, control.trial.end.consumer_counts
         for place in counts.keys() - again.keys():
@@ -180,10 +189,20 @@ class Explorer:
         return found
 
     def _run(self, point: Point | None, variant: Variant | None = None) -> Run:
+        if point is None or not point.failure.interrupts_job:
+            return self._run_once(point, variant, 0)
+        *earlier, last = (moment * point.job_seconds for moment in KILL_MOMENTS)
+        for delay in earlier:
+            run = self._run_once(point, variant, delay)
+            if run.failed or run.trial.target is None or run.trial.has_extra_deliveries():
+                return run
+        return self._run_once(point, variant, last)
+
+    def _run_once(self, point: Point | None, variant: Variant | None, delay: float) -> Run:
         result, began = self._result, monotonic()
         self._on_progress(f"{self._position}{point}" if point else "without a fault")
         trial = Trial(self._options, point, None if point is None else self._reference)
-        trial.variant = variant
+        trial.variant, trial.kill_delay = variant, delay
         run = self._rerun(trial)
         result.reruns += 1
         result.seconds += monotonic() - began

@@ -90,7 +90,7 @@ class Failure(NamedTuple):
     kind: Kind
     text: str
     """A sentence about the failure, with placeholders for the message and its place."""
-    add_actions: Callable[[Fault, Trial, Point], object]
+    add_actions: Callable[[Fault, Trial], object]
     applies: Callable[[Event], bool] = lambda _: True
 
     @property
@@ -119,81 +119,81 @@ FAILURES = (
         "lose-publish",
         "publish",
         "The connection dropped before the broker had stored {message} for {place}.",
-        lambda fault, *_: fault.lose_publish(),
+        lambda fault, _: fault.lose_publish(),
     ),
     Failure(
         "lose-confirm",
         "publish",
         "The connection dropped after the broker had stored {message} for {place}, but before "
         "its confirm.",
-        lambda fault, *_: fault.abort(),
+        lambda fault, _: fault.abort(),
         lambda event: event.has_confirms or event.in_transaction,
     ),
     Failure(
         "nack",
         "publish",
         "The broker nacked {message} for {place}.",
-        lambda fault, *_: fault.nack(),
+        lambda fault, _: fault.nack(),
         lambda event: event.has_confirms and not event.is_follow_up,
     ),
     Failure(
         "lose-delivery",
         "delivery",
         "The connection dropped while {message} was on its way from {place} to the consumer.",
-        lambda fault, *_: fault.lose_delivery(),
+        lambda fault, _: fault.lose_delivery(),
         lambda event: event.auto_ack,
     ),
     Failure(
         "lose-delivery",
         "get",
         "The connection dropped while {message} was on its way from {place} to the consumer.",
-        lambda fault, *_: fault.abort(),
+        lambda fault, _: fault.abort(),
         lambda event: event.auto_ack,
     ),
     Failure(
         "lose-ack",
         "ack",
         "The connection dropped before the broker had received the ack of {message} from {place}.",
-        lambda fault, *_: fault.lose_ack().abort(),
+        lambda fault, _: fault.lose_ack().abort(),
     ),
     Failure(
         "restart-after-publish",
         "publish",
         "The broker restarted after {message} had been published to {place}.",
-        lambda fault, trial, _: fault._restart_with(trial._restart),
+        lambda fault, trial: fault._restart_with(trial._restart),
         lambda event: event.stays_queued,
     ),
     Failure(
         "restart-before-delivery",
         "delivery",
         "The broker restarted before {message} from {place} had reached the consumer.",
-        lambda fault, trial, _: fault._restart_with(trial._restart),
+        lambda fault, trial: fault._restart_with(trial._restart),
     ),
     Failure(
         "crash-after-ack",
         "ack",
         "The consumer died just after it had acked {message} from {place}, and was started again.",
-        lambda fault, *_: fault.crash_consumer(),
+        lambda fault, _: fault.crash_consumer(),
     ),
     Failure(
         "crash-before-ack",
         "ack",
         "The consumer died just before it acked {message} from {place}, and was started again.",
-        lambda fault, *_: fault.lose_ack().crash_consumer(),
+        lambda fault, _: fault.lose_ack().crash_consumer(),
     ),
     # Only the application knows when a job starts, but the ack shows when it ends.
     Failure(
         CRASH_IN_JOB,
         "delivery",
         "The consumer died while it was working on {message} from {place}, and was started again.",
-        lambda fault, _, point: fault._crash_later(point.job_seconds / 2, only_children=False),
+        lambda fault, trial: fault._crash_later(trial.kill_delay, only_children=False),
         lambda event: event.job_seconds is not None,
     ),
     Failure(
         CRASH_CHILDREN,
         "delivery",
         "The consumer's child processes were killed while it had {message} from {place}.",
-        lambda fault, _, point: fault._crash_later(point.job_seconds / 2, only_children=True),
+        lambda fault, trial: fault._crash_later(trial.kill_delay, only_children=True),
         lambda event: event.has_children,
     ),
 )

@@ -105,6 +105,8 @@ class Trial:
     ) -> None:
         self.options, self.point, self.reference = options, point, reference
         self.variant: Variant | None = None
+        self.kill_delay: float = 0.0
+        """For a failure that interrupts a job, the seconds after the delivery."""
         self.applications: dict[TestBroker, Application] = {}
         self._undo: list[Callable[[], object]] = []
         self._fault_counts: dict[TestBroker, int] = {}
@@ -169,7 +171,7 @@ class Trial:
                 if self.variant is Variant.SILENT_LOSS:
                     fault.drop_message()
                 else:
-                    self.point.failure.add_actions(fault, self, self.point)
+                    self.point.failure.add_actions(fault, self)
                 if self.variant is Variant.LOST_ACK:
                     fault.lose_ack()
                 waiting = faults.at[fault.trigger.kind]

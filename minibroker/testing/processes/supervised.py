@@ -76,7 +76,7 @@ class ApplicationProcess:
         self._end(timeout=0)
 
     def kill_children(self) -> None:
-        """Send SIGKILL only to the child processes of those that are connected to the broker.
+        """Send SIGKILL only to the children of the processes that are connected to the broker.
 
         This simulates an out-of-memory kill in a process pool, such as Celery's.
 
@@ -179,7 +179,7 @@ class ApplicationProcess:
             pass
 
     def _close(self) -> None:
-        """Stop the application for good. Raises as `stop` does."""
+        """Stop the application, and unregister it. Raises as `stop` does."""
         try:
             self.stop()
         finally:

@@ -60,3 +60,12 @@ def test_a_fault_shows_the_bug_of_a_process(explore, flags, fault, outcome):
     text = " ".join(result.stdout.str().split())
     assert "1 point explored" in text
     pytest.LineMatcher([text]).fnmatch_lines([f"*{outcome or 'no problem found'}*"])
+
+
+@pytest.mark.full
+@children
+def test_a_kill_that_misses_the_job_is_repeated_and_does_not_count_as_a_pass(explore):
+    tests = TEST.format(command=[*COMMAND, "helper"], supervised=False, wait=0)
+    result = explore(tests, "-v", option="--minibroker-case=crash-children:orders:1")
+    assert result.stdout.str().count("1/1 crash-children") == 3
+    result.stdout.fnmatch_lines(["nothing was explored", "*1 skipped: *may have missed the job*"])
