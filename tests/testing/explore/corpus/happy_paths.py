@@ -1,7 +1,7 @@
 """An ordinary test for each service of the corpus. The test's ID names the planted bug."""
 
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 
 import on_aio_pika
 import on_celery
@@ -47,6 +47,9 @@ def place_orders(broker_connection):
 
 
 def check(broker, ledger):
+    if ledger.is_written_after_ack:  # `settle` cannot wait for that work
+        with suppress(AssertionError):
+            broker.assert_queue("invoices", ready=2, within=0.5)
     assert sorted(ledger.charges) == [7, 8]
     for order in ORDERS:
         broker.assert_published(routing_key="invoices", body={"invoice": order["id"]}, times=1)

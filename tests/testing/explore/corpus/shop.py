@@ -12,6 +12,7 @@ class Ledger:
 
     def __init__(self, bug):
         self.charges = []
+        self.is_written_after_ack = bug == "ack before the work"
         self._is_idempotent = bug != "not idempotent"
         self._lock = threading.Lock()
 
