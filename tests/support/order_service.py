@@ -38,7 +38,9 @@ def charged(directory="."):
 
 def work(order):
     if "spawn" in FLAGS:
-        return not subprocess.call([sys.executable, "-S", "-c", f"import time; time.sleep({JOB_SECONDS})"])
+        return not subprocess.call(
+            [sys.executable, "-S", "-c", f"import time; time.sleep({JOB_SECONDS})"]
+        )
     if "mark" in FLAGS:
         if Path(order).exists():
             return False
@@ -81,7 +83,7 @@ def serve():
         channel = connection.channel()
         channel.queue_declare("orders", durable=True)
         channel.basic_consume("orders", on_message)
-        print("consuming")
+        sys.stdout.write("consuming\n")
         channel.start_consuming()
 
 
@@ -96,12 +98,12 @@ def main():
             with suppress(pika.exceptions.AMQPError):
                 serve()
             if "exit" in FLAGS:
-                print("the connection is lost")
+                sys.stdout.write("the connection is lost\n")
                 sys.exit(3)
             time.sleep(0.02)
     finally:
         Path("lock").unlink(missing_ok=True)
-        print("stopped")
+        sys.stdout.write("stopped\n")
 
 
 if __name__ == "__main__":
