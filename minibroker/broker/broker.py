@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Self, cast, get_args
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_user
 from ..common.failures import FailureLog, logger
-from ..common.file_urls import file_url
+from ..common.file_urls import data_directory, file_url
 from ..common.forks import on_fork, reset_lock_after_fork
 from ..common.json_values import check_json
 from ..common.text_values import parse_size, split_commas
@@ -95,8 +95,8 @@ class Broker:
             limit. `None` means no limit.
         blocked_timeout: Seconds that a publisher waits, during a memory or disk alarm, before
             `publish` raises `PublisherBlocked`. `None` waits indefinitely.
-        data: The data directory, which is created if necessary. Durable queues and persistent
-            messages are stored there and survive a restart. `None` keeps everything in memory.
+        data: The data directory or its `file:` URL, created if necessary. Durable queues and
+            persistent messages in it survive a restart. `None` keeps everything in memory.
         fsync: The guarantee that a publisher confirm gives when `data` is set. With "always", the
             message is on disk. With an interval such as "interval:100ms", it has been written to
             the operating system and is synced within that interval. With "never", it has only been
@@ -157,6 +157,7 @@ class Broker:
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
+        data = data_directory(data) if isinstance(data, str) else data
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         self.directory = None if path is None else str(absolute_path(path))
         """The absolute path of the data directory, or `None` if there is none."""
@@ -1237,16 +1238,17 @@ class Broker:
         Publishing continues while the copy is made.
 
         Args:
-            path: The target directory. It must be empty, and is created if it does not exist.
+            path: The target directory, or its `file:` URL. It must be empty or not exist yet.
 
         Raises:
             FileExistsError: The target directory is not empty.
-            ValueError: The broker has no data directory.
+            ValueError: The broker has no data directory, or `path` is another kind of URL.
             LogError: The broker is closed, or its data directory cannot be written.
             OSError: The copy failed.
         """
+        target = data_directory(path) if isinstance(path, str) else path
         with closing(self.read_snapshot()) as chunks:
-            write_snapshot(path, chunks)
+            write_snapshot(target, chunks)
 
     def directory_is_in_place(self) -> bool:
         """Return whether the data directory's path still leads to this broker's log."""

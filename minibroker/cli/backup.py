@@ -30,8 +30,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "copy, stop the programs that use the directory and put the copy in its place."
     )
     parser.epilog = "Exit status: 0 on success, 1 if the data is corrupt, 2 for any other failure."
-    parser.add_argument("directory", metavar="DIR", help="the data directory, or its URL")
-    parser.add_argument("target", metavar="TARGET", help="a new or empty directory for the copy")
+    parser.add_argument("directory", metavar="DIR", help="the data directory, or its file: URL")
+    parser.add_argument("target", metavar="TARGET", help="a new or empty directory, or its URL")
     parser.set_defaults(run=_run)
 
 

@@ -8,10 +8,13 @@ import re
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote
 
+from .advice import warn_user
 from .userfiles import expand_home
 
 _QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
 """The start of a query string. Any other `?` is part of the path."""
+_URL = re.compile(r"\s*(?:(?:minibroker\+)?file:|(?P<other>[a-z][a-z0-9+.-]+)://)", re.IGNORECASE)
+"""The start of a URL. A single letter is a Windows drive, not a scheme."""
 _DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
 _WINDOWS = os.name == "nt"
 logger = logging.getLogger(__name__)
@@ -35,18 +38,51 @@ def from_kombu_url(url: str) -> str:
 
 
 def directory_of(path_or_url: str) -> str:
-    """Return the directory that a path, a `file:/` URL or a `minibroker+file:/` URL names.
+    """Return the directory that a command's argument names: a path, or a client's `file:` URL.
 
     Raises:
-        ValueError: The URL is invalid or has no path.
+        ValueError: The URL is invalid, has no path, or has another scheme.
     """
-    url = from_kombu_url(path_or_url)
-    if not url.lower().startswith("file:/"):
-        return expand_home(path_or_url)
-    directory, _ = parse_file_url(url)
-    if not directory:
-        raise ValueError(f"{path_or_url} does not name a directory")
+    is_absolute_url = from_kombu_url(path_or_url).lower().startswith("file:/")
+    return (_parse_directory_url if is_absolute_url else _parse_location)(path_or_url)[0]
+
+
+def data_directory(path_or_url: str) -> str:
+    """Return the directory that a broker is to use, and warn about the options in a `file:` URL.
+
+    Raises:
+        ValueError: The URL is invalid, has no path, or has another scheme.
+    """
+    directory, query = _parse_location(path_or_url)
+    if ignored := [name for name, _ in query if name != "shared"]:
+        warn_user(f"only the path of {path_or_url} is used, so {', '.join(ignored)} has no effect")
     return directory
+
+
+def _parse_location(text: str) -> tuple[str, list[tuple[str, str]]]:
+    url = _URL.match(text)
+    if url is None:
+        return expand_home(text), []
+    if os.path.lexists(text):  # earlier releases created such directories, which may hold messages
+        path = absolute_path(text)
+        logger.warning(
+            "%s is used as a local path, not as a URL, because %s exists. Write ./%s instead",
+            *(text, os.path.normpath(path), text),
+        )
+        return path, []
+    if url["other"]:
+        raise ValueError(
+            f"{url['other']}:// URLs are not supported for a data directory: "
+            "use a local path or a file: URL"
+        )
+    return _parse_directory_url(text)
+
+
+def _parse_directory_url(url: str) -> tuple[str, list[tuple[str, str]]]:
+    directory, query = parse_file_url(from_kombu_url(url))
+    if not directory:
+        raise ValueError(f"{url} does not name a directory")
+    return directory, query
 
 
 def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Literal
 
+from ..common.file_urls import data_directory
 from ..common.text_values import BOOLEANS, parse_size
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
@@ -257,6 +258,10 @@ def _path(text: str) -> str:
     return expand_home(_non_empty(text))
 
 
+def _data_directory(text: str) -> str:
+    return data_directory(_non_empty(text))
+
+
 def parse_name(text: str) -> str:
     """Validate the name of a user or virtual host. Raises `ValueError` if its length is invalid."""
     if not 0 < len(text.encode()) <= MAX_NAME_BYTES:
@@ -326,7 +331,8 @@ OPTIONS = (
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
            "repeatable; uses TLS if --tls-cert is given", repeatable=True),
-    Option("data", _path, "DIR", "data directory for durable queues and persistent messages; "
+    Option("data", _data_directory, "DIR",
+           "data directory for durable queues and persistent messages; "
            "without it, everything is held in memory"),
     Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk, which determines what a "
            "publisher confirm guarantees: always, interval:MS or never", "always"),

@@ -104,5 +104,5 @@ def _reopen(broker: TestBroker) -> None:
         for vhost in list(broker.vhosts.values()):
             model.remove_vhost(vhost, ConnectionForced(KILLED))  # even if it is protected
         model.add_vhost("/")
-        broker._open(broker.data, DURABILITY)
+        broker._open(broker.directory or broker.data, DURABILITY)
         broker._log_needs_reopen = False
