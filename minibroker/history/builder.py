@@ -110,6 +110,8 @@ class TrailBuilder:
             {},
             source.publisher,
         )
+        if route is None:
+            store.add_delayed(trail)
         text, targets = _describe_publish(message, source, route)
         step = Step(time, "published", text, "", 0, False, targets)
         if not trail.steps:
@@ -133,7 +135,7 @@ class TrailBuilder:
 
     def released(self, seconds: float, exchange: str, held: Message, route: Route) -> None:
         """Record that an exchange released a delayed message."""
-        trail = self.store.find_trail(held)
+        trail = self.store.find_delayed(held)
         time = self._begin_routing(seconds, trail)
         if trail is None:
             return
@@ -146,12 +148,14 @@ class TrailBuilder:
         text, targets = _with_destination(f"released by {describe_exchange(exchange)}", held, route)
         self.store.add(trail, Step(time, "released", text, targets=targets))
 
-    def dropped_with_exchange(self, seconds: float, exchange: str, held: Message) -> None:
-        """Record that an exchange was deleted while it held a delayed message."""
-        trail = self.store.find_trail(held)
+    def delay_dropped(self, seconds: float, exchange: str, held: Message, cancelled: bool) -> None:
+        """Record that a delayed message was cancelled, or else deleted with its exchange."""
+        trail = self.store.find_delayed(held)
         if trail is not None and (sent := trail.published or trail.death) is not None:
             sent.held = False
         text = f"dropped when {describe_exchange(exchange)}, which was delaying it, was deleted"
+        if cancelled:
+            text = f"cancelled while {describe_exchange(exchange)} was delaying it"
         self._note(trail, seconds, "removed", text)
 
     def vhost_deleted(self, _seconds: float, vhost: str) -> None:
@@ -427,6 +431,8 @@ class TrailBuilder:
         if parent is not None and parent.stored:
             parent.adopt(trail)
         trail.death, death.letter, death.held = death, letter, route is None
+        if route is None:
+            self.store.add_delayed(trail)
         death.cycle = tuple(name for name in route or () if is_cycle(name, deaths))
         death.to = tuple(name for name in route or () if name not in death.cycle)
         if ends_retry_delay(death):

@@ -137,9 +137,9 @@ class HistoryObserver(Observer):
         """Record that an exchange released a delayed message."""
         self.emit(TrailBuilder.released, exchange, self.borrow(held), route_of(to))
 
-    def on_delay_drop(self, exchange: str, held: Message) -> None:
-        """Record that a delayed message was deleted with its exchange."""
-        self.emit(TrailBuilder.dropped_with_exchange, exchange, self.borrow(held))
+    def on_delay_drop(self, exchange: str, held: Message, cancelled: bool = False) -> None:
+        """Record that a delayed message was cancelled, or else deleted with its exchange."""
+        self.emit(TrailBuilder.delay_dropped, exchange, self.borrow(held), cancelled)
 
     def on_vhost_delete(self, vhost: str) -> None:
         """Discard a virtual host's history, so that a new one of the same name cannot read it."""

@@ -14,6 +14,8 @@ TRAIL_BYTES = 1000
 STEP_BYTES = 200
 MAX_REPORTS = 20
 """The number of reports per message. A task that is requeued in a loop has one per delivery."""
+DELAYED = object()
+"""The index key of the delayed messages that are not indexed by their log position yet."""
 
 
 class TrailIndex:
@@ -70,13 +72,30 @@ class TrailStore:
         self.evicted = 0
         """The number of messages that have been evicted."""
         self.index = TrailIndex()
-        """The trails that a later message may refer to: workers' deliveries and Celery tasks."""
+        """The trails that a later message may refer to: workers' deliveries, Celery tasks and
+        delayed messages.
+        """
         self.examined = 0
         """The number of the newest trail that has been examined for Celery's reports."""
 
     def find_trail(self, message: Message) -> Trail | None:
         """Return the trail of a message, or `None` if there is none."""
         return self.trails.get(message)
+
+    def add_delayed(self, trail: Trail) -> None:
+        """Note that a delayed exchange holds a trail's message."""
+        if trail.stored:
+            self.index.add(DELAYED, trail)
+
+    def find_delayed(self, message: Message) -> Trail | None:
+        """Return the trail of a delayed message, even if it was paged out and loaded again."""
+        trail, index = self.find_trail(message), self.index
+        if trail is not None or message.position <= 0:
+            return trail
+        for each in [each for each in index.get(DELAYED) if each.message.position >= 0]:
+            index.discard(DELAYED, each)
+            index.add((DELAYED, each.message.position), each)
+        return next(reversed(index.get((DELAYED, message.position))), None)
 
     def add_trail(self, message: Message, vhost: str, size: int, payload_bytes: int) -> Trail:
         """Start the trail of a message whose content uses `size` bytes."""

@@ -43,8 +43,8 @@ def _vhost_sizes(vhost: VHost) -> Iterator[int]:
             yield _entries_size(channel._unacked.values())
     for exchange in vhost.exchanges.values():
         if isinstance(exchange, DelayedExchange):
-            first = islice(exchange.held_from(0, 0), SAMPLES)
-            yield _extrapolate(exchange.held, [message for _, _, message in first])
+            held = exchange.schedule.in_memory.values()
+            yield _extrapolate(len(held), [each.message for each in islice(held, SAMPLES)])
 
 
 def _queue_sizes(queue: BaseQueue) -> Iterator[int]:

@@ -99,8 +99,8 @@ class Observer(Protocol):
     ) -> None:
         """Handle the delayed message `held`, which is now routed to `to` as `message`."""
 
-    def on_delay_drop(self, exchange: str, held: Message) -> None:
-        """Handle a delayed message that is dropped because its exchange is being deleted."""
+    def on_delay_drop(self, exchange: str, held: Message, cancelled: bool = False) -> None:
+        """Handle a delayed message that is cancelled, or else deleted with its exchange."""
 
     def on_vhost_delete(self, vhost: str) -> None:
         """Handle the deletion of a virtual host."""

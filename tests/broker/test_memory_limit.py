@@ -167,7 +167,7 @@ def test_delayed_messages_block_publishers_until_they_leave(broker, channel, clo
     assert (broker.memory_used, broker.blocked) == (0, None)
 
 
-def test_delayed_messages_count_the_same_after_a_restart_and_in_a_snapshot(clock):
+def test_delayed_messages_count_in_a_snapshot_but_not_while_they_are_paged_out(clock):
     world = RestartableBroker(clock, memory_limit=LIMIT)
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -175,7 +175,7 @@ def test_delayed_messages_count_the_same_after_a_restart_and_in_a_snapshot(clock
     channel.publish("later", "", bytes(1000), persistent(headers={"x-delay": 1000, "h": [TEXT]}))
     used = world.broker.memory_used
     assert used > 1000
-    assert world.restart().memory_used == used
+    assert world.restart().memory_used == 0
     with Broker(clock=ManualClock(), memory_limit=LIMIT) as copy:
         for _ in range(2):
             apply(copy, take(world.broker))

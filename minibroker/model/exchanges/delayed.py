@@ -11,16 +11,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, ClassVar
 
-from sortedcontainers import SortedDict
-
+from ...errors import InternalError
 from ...wire.fields import FieldValue
 from ...wire.properties import Properties
 from ..journal import COPY_RETRY_DELAY, has_space_to_copy
 from ..message import Message, copy_message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
+from .schedule import HeldMessage, Schedule
 
 if TYPE_CHECKING:
     from ..vhost import VHost
+    from .store import AbstractExchangeStore
 
 X_DELAY = "x-delay"
 MAX_DELAY = 2**32 - 1
@@ -39,7 +40,15 @@ class DelayedExchange(Exchange):
     `MAX_DELAY`. Holding and releasing are O(log n) in the number of held messages.
     """
 
-    __slots__ = ("_held", "_properties_cache", "arrivals", "inner", "timer", "vhost")
+    __slots__ = (
+        "_properties_cache",
+        "_read_failed",
+        "arrivals",
+        "inner",
+        "schedule",
+        "timer",
+        "vhost",
+    )
 
     type: ClassVar[str] = "x-delayed-message"
 
@@ -51,8 +60,8 @@ class DelayedExchange(Exchange):
         self.vhost = vhost
         self.timer = vhost.timers.new(self._run_due)
         """The timer that releases the earliest held message."""
-        # Keyed by due time in milliseconds, then by arrival number.
-        self._held: SortedDict[tuple[int, int], Message] = SortedDict()
+        self.schedule = Schedule(vhost.broker.message_counter)
+        self._read_failed = False
         self.arrivals = 0
         """The arrival number of the most recently held message."""
         self._properties_cache: tuple[Properties, Properties] | None = None
@@ -61,7 +70,11 @@ class DelayedExchange(Exchange):
     @property
     def held(self) -> int:
         """The number of messages currently held."""
-        return len(self._held)
+        return self.schedule.count
+
+    def attach_store(self, store: AbstractExchangeStore) -> None:
+        """Persist the messages that are held from now on."""
+        self.store = self.schedule.store = store
 
     def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""
@@ -74,60 +87,73 @@ class DelayedExchange(Exchange):
         due = self.vhost.now() + parse_delay(message.headers[X_DELAY])
         self.arrivals += 1
         if self.store is not None:
-            self.store.on_held(message, self.arrivals, due)
-        self._put(due, self.arrivals, message)
-        self._schedule_timer()
+            message = self.store.on_held(message, self.arrivals, due)
+        self.schedule.add(HeldMessage(due, self.arrivals, message))
+        self.schedule_timer()
         return True
 
-    def _put(self, due: int, arrival: int, message: Message) -> None:
-        self._held[due, arrival] = message
-        counter = self.vhost.broker.message_counter
-        if counter is not None:
-            counter.add(message)
-
-    def _on_released(self, message: Message, arrival: int) -> None:
+    def _remove_held(self, message: Message, arrival: int) -> None:
+        self.schedule.remove(arrival)
         if self.store is not None:
             self.store.on_released(message, arrival)
-        counter = self.vhost.broker.message_counter
-        if counter is not None:
-            counter.remove(message)
 
-    def restore(self, held: list[tuple[int, int, Message]], arrivals: int) -> None:
-        """Restore held messages after a restart, from (due time, arrival number, message) tuples.
+    def restore(self, held: Iterable[tuple[int, int, Message]], arrivals: int) -> None:
+        """Hold the messages of a snapshot, given as (due time, arrival number, message) tuples.
 
         `arrivals` is the highest arrival number assigned so far.
         """
         self.arrivals = arrivals
-        for due, arrival, message in held:
-            self._put(due, arrival, message)
-        self._schedule_timer()
+        for each in held:
+            self.schedule.add(HeldMessage(*each))
+        self.schedule_timer()
 
-    def shift_times_earlier(self, position: int, milliseconds: int) -> None:
-        """Move the due times of messages stored before a log position `milliseconds` earlier."""
-        held = self.all_held()
-        self._held.clear()
-        for due, arrival, message in held:
-            is_older = 0 < message.position < position
-            self._held[due - milliseconds * is_older, arrival] = message
-        self._schedule_timer()
+    def all_held(self) -> list[HeldMessage]:
+        """Load all held messages, earliest first."""
+        return list(self.held_from(-(1 << 63), 0))
 
-    def all_held(self) -> list[tuple[int, int, Message]]:
-        """Return (due time, arrival number, message) for each held message, earliest first."""
-        return [(due, arrival, message) for (due, arrival), message in self._held.items()]
+    def held_from(self, due: int, arrival: int) -> Iterator[HeldMessage]:
+        """Yield the held messages from a due time and arrival number on, earliest first."""
+        return self.schedule.starting_at((due, arrival))
 
-    def held_from(self, due: int, arrival: int) -> Iterator[tuple[int, int, Message]]:
-        """Yield (due time, arrival number, message) tuples, starting at the given key."""
-        for key in self._held.irange((due, arrival)):
-            yield *key, self._held[key]
+    def discard(self, arrival: int) -> bool:
+        """Cancel the message with an arrival number. Returns False if it is not held."""
+        message = self.schedule.get(arrival)
+        if message is not None:
+            self._cancel(message, arrival)
+        return message is not None
+
+    def discard_by_id(self, message_id: str) -> Iterator[int]:
+        """Cancel the messages with an ID, in steps that each yield the number of messages removed.
+
+        The broker lock may be released between steps.
+        """
+        for arrivals in self.schedule.search(message_id):
+            count = 0
+            for arrival in arrivals:
+                message = self.schedule.get(arrival)
+                if message is not None and message.properties.message_id == message_id:
+                    self._cancel(message, arrival)
+                    count += 1
+            yield count
+
+    def _cancel(self, message: Message, arrival: int) -> None:
+        self._remove_held(message, arrival)
+        if self.vhost.observer is not None:
+            self.vhost.observer.on_delay_drop(self.name, message, cancelled=True)
+        self.schedule_timer()
 
     def delete(self) -> None:
         """Discard all held messages, because the exchange is being deleted."""
-        for (_, arrival), message in self._held.items():
-            self._on_released(message, arrival)
+        held, pages = self.schedule.clear()
+        for _, arrival, message in held:
+            if self.store is not None:
+                self.store.on_released(message, arrival)
             if self.vhost.observer is not None:
                 self.vhost.observer.on_delay_drop(self.name, message)
-        self._held.clear()
-        self._schedule_timer()
+        for page in pages:
+            assert self.store is not None
+            self.store.on_page_discarded(page)
+        self.schedule_timer()
 
     def bind_lazily(self, bindings: Iterable[Binding]) -> None:
         """Add the bindings immediately, because the inner exchange would not load lazy ones."""
@@ -152,31 +178,44 @@ class DelayedExchange(Exchange):
         """Advance the inner exchange's round-robin position."""
         self.inner.advance_round_robin()
 
-    def _schedule_timer(self) -> None:
-        if not self._held:
+    def schedule_timer(self) -> None:
+        """Set the timer to the earliest due time."""
+        if (first := self.schedule.first) is None:
             self.timer.clear()
-        elif (due := self._held.peekitem(0)[0][0]) != self.timer.when:
-            self.timer.set(due)
+        else:
+            self.timer.set(first[0])
 
     def _run_due(self, now: int) -> None:
+        must_wait = False
+        try:
+            must_wait = not self._release_earliest()
+            self._read_failed = False
+        except InternalError:
+            must_wait, is_reported, self._read_failed = True, self._read_failed, True
+            if not is_reported:
+                raise
+        finally:
+            if must_wait:
+                self.timer.set(now + COPY_RETRY_DELAY)
+            else:
+                self.schedule_timer()
+
+    def _release_earliest(self) -> bool:
+        """Release a batch of messages. Returns False if the disk has no space for the next one."""
         # Release only the messages with the earliest due time. If the broker runs late, other
         # timers whose deadlines lie between two due times then still run in order.
-        due = self._held.peekitem(0)[0][0]
-        budget, has_space = self.vhost.work_batch_size, True
-        try:
-            while budget and self._held and self._held.peekitem(0)[0][0] == due:
-                budget -= 1
-                has_space = has_space_to_copy(self.vhost.journal, self._held.peekitem(0)[1])
-                if not has_space:
-                    break
-                (_, arrival), message = self._held.popitem(0)
-                self._on_released(message, arrival)
-                self.vhost.release_delayed(self, message, self._released_copy(message))
-        finally:
-            if has_space:
-                self._schedule_timer()
-            else:
-                self.timer.set(now + COPY_RETRY_DELAY)
+        schedule, budget = self.schedule, self.vhost.work_batch_size
+        earliest = first = schedule.first
+        while budget and first and earliest and first[0] == earliest[0]:
+            budget -= 1
+            message = schedule.get(first[1])
+            assert message is not None
+            if not has_space_to_copy(self.vhost.journal, message):
+                return False
+            self._remove_held(message, first[1])
+            self.vhost.release_delayed(self, message, self._released_copy(message))
+            first = schedule.first
+        return True
 
     def _released_copy(self, message: Message) -> Message:
         # Messages that shared their properties also share the updated ones.
@@ -189,7 +228,8 @@ class DelayedExchange(Exchange):
     def _check(self) -> None:
         super()._check()
         self.inner._check()
-        due = self._held.peekitem(0)[0][0] if self._held else None
+        self.schedule._check()
+        due = None if (first := self.schedule.first) is None else first[0]
         is_postponed = due is not None and self.store is not None and due <= self.vhost.now()
         assert self.timer.when == due or (is_postponed and self.timer.when is not None)
 

@@ -118,10 +118,8 @@ class Queue(BaseQueue):
         for _, _, piece in self.ready.pieces():
             if not isinstance(piece, Page):
                 size += len(piece.message.body)
-            elif piece.size is not None:
-                size += piece.size
             elif self.store is not None:
-                size += sum(len(entry.message.body) for entry in self.store.load(piece))
+                size += self.store.body_size(piece)
         return size
 
     def _make_ready(self) -> ReadyEntries:

@@ -39,7 +39,10 @@ IN_MEMORY_BYTES = 512 << 10
 
 @dataclass(slots=True, eq=False, repr=False)
 class Page:
-    """Consecutive entries of one queue whose messages are in one log segment. Never modified."""
+    """Consecutive entries of one queue whose messages are in one log segment.
+
+    Never modified, except that `size` may become known.
+    """
 
     seqs: Sequence[int]
     """Sequence numbers in ascending order, stored as a `range` if there are no gaps."""
@@ -50,7 +53,7 @@ class Page:
     spilled: bool = False
     """Whether the messages are transient, and on disk only to save memory."""
     size: int | None = None
-    """The total size of the bodies, or None if it has not been computed since the restart."""
+    """The total size of the bodies, or None if only the message records have it."""
 
     @classmethod
     def from_entries(cls, entries: list[Entry]) -> Page:

@@ -65,6 +65,10 @@ class AbstractQueueStore:
         """Load a page's entries. Raises `InternalError` if they cannot be read."""
 
     @abstractmethod
+    def body_size(self, page: Page) -> int:
+        """Return the total size of a page's bodies. Raises `InternalError` like `load`."""
+
+    @abstractmethod
     def on_paged_out(self, page: Page, entries: list[Entry]) -> None:
         """Record that `page` has replaced `entries` in memory."""
 

@@ -14,7 +14,7 @@ import errno
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -26,9 +26,8 @@ from ...common.time_slices import run_in_slices
 from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.flow_control import DISK, LOG_BEHIND
-from ...model.queues import BaseQueue
 from ..journal.journal import Batch, Journal
-from ..journal.stores import BaseStore, QueueStore
+from ..journal.stores import BaseStore
 from ..segments.log import Log
 from ..segments.reserve import DISK_FULL_ERRNOS
 from ..segments.segment import Segment
@@ -116,6 +115,8 @@ class LogWriter:
         self._append_waiters = 0
         """The number of threads that are waiting until a commit has appended its batch."""
         self._verify_at = 0.0
+        self.on_stores_changed: Callable[[Iterable[BaseStore]], None] | None = None
+        """Called under the broker lock with the stores that each commit covers."""
         self.progress = Progress()
         self.sync_requested = False
         """Whether a thread is waiting for an fsync, regardless of the sync policy."""
@@ -289,9 +290,9 @@ class LogWriter:
                 self.space.measure()
                 self.update_disk_alarm()
                 self.flow_control.interrupt()  # Waiting publishers renew their claims for space.
-            long_queues = self._on_written()
-        for queue in long_queues:
-            run_in_slices(self.lock, partial(self._page_out, queue))
+            long_stores = self._on_written()
+        for store in long_stores:
+            run_in_slices(self.lock, partial(self._page_out, store))
 
     def _take_batch(
         self, sync: bool, on_batch_taken: Callable[[], None] | None
@@ -312,6 +313,9 @@ class LogWriter:
             # Later sync requests apply to the next commit: this batch may lack their changes.
             sync, self.sync_requested = sync or self.sync_requested, False
             self.commit_end = self.log.end
+            if self.on_stores_changed is not None:
+                self.on_stores_changed(journal.dirty_stores)
+                self.on_stores_changed(journal.written.stores if journal.written else ())
             if journal.written is not None:
                 self._unsynced += [journal.written]
                 journal.written = None
@@ -410,11 +414,11 @@ class LogWriter:
             return None
         return max(0.0, self.synced_at + self.policy.interval - self.now())
 
-    def _on_written(self) -> list[BaseQueue]:
+    def _on_written(self) -> list[BaseStore]:
         """Send confirms and update the accounting after a successful write.
 
         Returns:
-            The queues that still have more entries to page out.
+            The stores that still have more entries to page out.
         """
         self.progress.commits += 1
         done = self._unsynced
@@ -432,11 +436,7 @@ class LogWriter:
         stores: dict[BaseStore, None] = {}
         for batch in done:
             stores |= batch.stores
-        return [
-            store.queue
-            for store in stores
-            if isinstance(store, QueueStore) and self._page_out(store.queue)
-        ]
+        return [store for store in stores if self._page_out(store)]
 
     def _merge_unsynced(self) -> None:
         """Merge the unsynced batches of the last segment, so that small commits use no memory."""
@@ -454,8 +454,8 @@ class LogWriter:
             earlier.size += later.size
             del batches[-1]
 
-    def _page_out(self, queue: BaseQueue) -> bool:
-        return not queue.deleted and queue.page_out(self.log.synced)
+    def _page_out(self, store: BaseStore) -> bool:
+        return store.page_out(self.log.synced)
 
     def check_space(self) -> None:
         """Refill the reserve and update the disk alarm, in the committing thread."""

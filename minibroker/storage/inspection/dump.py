@@ -6,6 +6,7 @@ from array import array
 from collections.abc import Iterator
 from typing import Any
 
+from ...model.exchanges.schedule import DelayedPage
 from ...model.queues.paged import Page
 from ...wire.amqp import decode_table
 from ...wire.as_json import to_readable_json
@@ -125,7 +126,12 @@ def _message_fields(item: Record, body_bytes: int) -> Fields:
     }
 
 
-def _page_fields(page: Page) -> Fields:
+def _page_fields(page: Page | DelayedPage) -> Fields:
+    if isinstance(page, DelayedPage):
+        columns = {"seqs": page.seqs, "positions": page.positions, "dues": page.dues}
+        return {name: each.tolist() for name, each in columns.items()} | {
+            "weight": page.stored_size
+        }
     seqs = page.seqs
     return {
         "seqs": [seqs.start, seqs.stop - 1] if isinstance(seqs, range) else list(seqs),

@@ -63,6 +63,9 @@ def all_entries(store: StoreState) -> Iterator[StoredEntry]:
         for piece in pieces:
             for seq, position in zip(piece.seqs, piece.positions, strict=True):
                 yield StoredEntry(priority, seq, position, is_requeued=False)
+    for page in store.delayed_pages:
+        for seq, position in zip(page.seqs, page.positions, strict=True):
+            yield StoredEntry(0, seq, position, is_requeued=False)
     for seq, row in store.requeued.items():
         yield StoredEntry(0, seq, row.position, is_requeued=True)
 

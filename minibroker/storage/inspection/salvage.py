@@ -111,7 +111,7 @@ class LogBeforeCheckpoint:
         found: set[int] = set()
         for hole in self.holes:
             number = store_id_in(kinds.LOOSE, hole.payload)
-            if hole.kind in {kinds.LOOSE, kinds.PAGES} and number in state.stores:
+            if hole.kind in kinds.ENTRY_LISTS and number in state.stores:
                 found.add(number)
             elif not kinds.VHOST_ADDED <= hole.kind <= kinds.PARAMETER_SET:
                 return set(state.stores)
@@ -159,7 +159,7 @@ def drop_duplicates(store: StoreState) -> None:
     """Drop the recovered entry of each message that was also requeued after the checkpoint."""
     back = {row.position for row in store.requeued.values()}
     for level in store.levels.values():
-        store.settled.update(seq for seq, position, _ in level.rows() if position in back)
+        store.settled.update(seq for seq, position, *_ in level.rows() if position in back)
 
 
 @dataclass(slots=True)

@@ -92,9 +92,11 @@ def _exchange_records(vhost: VHost, exchange: Exchange) -> Iterator[JournalRecor
         return
     yield journal_records.exchange_added(vhost.name, exchange, store.store_id)
     yield journal_records.store_record(store.store_id, exchange.arrivals)
+    if pages := exchange.schedule.pages:
+        yield journal_records.delayed_pages(store.store_id, pages)
     held = sorted(
         (arrival, message.position, message.stored_size)
-        for _, arrival, message in exchange.all_held()
+        for _, arrival, message in exchange.schedule.in_memory.values()
         if message.position
     )
     if held:

@@ -19,7 +19,7 @@ from .journal_records import JournalRecord
 from .kinds import END
 
 MAGIC = b"\x89MBCKP\r\n"
-VERSION = 4
+VERSION = 5
 _FIELDS = struct.Struct("<8sHQ16s")
 _COUNT = struct.Struct("<Q")
 HEADER_SIZE = _FIELDS.size + 4  # Including the checksum.

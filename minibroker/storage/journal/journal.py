@@ -16,6 +16,7 @@ from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.exchanges import Binding, DelayedExchange, Exchange
+from ...model.exchanges.schedule import DelayedPage
 from ...model.journal import AbstractJournal
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Entry
@@ -69,7 +70,7 @@ class Batch:
     """The stores that changed, as an ordered set."""
     dropped: list[Message]
     """The messages that a store no longer needs, once for each store."""
-    dropped_pages: list[Page]
+    dropped_pages: list[Page | DelayedPage]
     """The pages whose entries were all discarded."""
     position: int = 0
     """The log position of the frame, or 0 until the batch is encoded."""
@@ -122,7 +123,7 @@ class Journal(AbstractJournal):
         """The publishes that await the next commit: the last sequence number for each channel."""
         self.dirty_stores: list[BaseStore] = []
         self.dropped: list[Message] = []
-        self.dropped_pages: list[Page] = []
+        self.dropped_pages: list[Page | DelayedPage] = []
         self.max_bytes = MAX_BATCH_BYTES
         """The pending size, in bytes, above which `Committer.on_journal_full` is called, once per
         batch.
@@ -141,6 +142,8 @@ class Journal(AbstractJournal):
         """The records that stores have contributed to the next batch."""
         self.work_announced = False
         """Whether the committer is aware of changes, so that further ones need no notification."""
+        self.unindexed_reads = 0
+        """The number of messages that were read only for facts that the next checkpoint stores."""
         self._encoder = Encoder(compression_threshold)
 
     def enable_compression(self, threshold: int) -> None:
@@ -205,7 +208,7 @@ class Journal(AbstractJournal):
         if isinstance(exchange, DelayedExchange):
             store_id = self.next_store_id
             self.next_store_id += 1
-            exchange.store = DelayedExchangeStore(self, store_id)
+            DelayedExchangeStore(self, store_id, exchange)
         self.append(journal_records.exchange_added(vhost, exchange, store_id))
 
     def exchange_removed(self, vhost: str, exchange: Exchange) -> None:

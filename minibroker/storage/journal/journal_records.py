@@ -16,6 +16,7 @@ import msgpack
 
 from ...model.access import Permissions, TopicPermissions
 from ...model.exchanges import Binding, Exchange
+from ...model.exchanges.schedule import ID_HASH_SIZE, DelayedPage
 from ...model.limits import Limits
 from ...model.policy import Policy
 from ...model.queues import BaseQueue
@@ -59,7 +60,10 @@ def decode_values(kind: int, payload: bytes) -> list[Any]:
         raise ValueError(f"unknown record kind: {kind}")
     if kind in {kinds.SETTLED, kinds.DELIVERED}:
         return [*STORE_ID.unpack_from(payload), from_bytes(payload, STORE_ID.size)]
-    if kind == kinds.PAGES:
+    if kind == kinds.DELAYED_PAGES:
+        rows = msgpack.unpackb(payload[STORE_ID.size :])
+        return [*STORE_ID.unpack_from(payload), [_delayed_page(*row) for row in rows]]
+    if kind in {kinds.PAGES, kinds.SIZED_PAGES}:
         rows = msgpack.unpackb(payload[_STORE_AND_PRIORITY.size :])
         return [*_STORE_AND_PRIORITY.unpack_from(payload), [_page(*row) for row in rows]]
     if kind == kinds.LOOSE:
@@ -75,12 +79,30 @@ def decode_values(kind: int, payload: bytes) -> list[Any]:
     return found
 
 
-def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: bytes) -> Page:
+def _page(
+    first: int,
+    count: int,
+    weight: int,
+    seqs: bytes | None,
+    positions: bytes,
+    size: int | None = None,
+) -> Page:
     found = range(first, first + count) if seqs is None else from_bytes(seqs)
-    page = Page(found, from_bytes(positions), weight)
+    page = Page(found, from_bytes(positions), weight, size=size)
     if len(found) != len(page.positions):
         raise ValueError("a page needs one position for each of its entries")
     return page
+
+
+def _delayed_page(
+    dues: bytes, seqs: bytes, positions: bytes, shares: bytes, id_hashes: bytes | None
+) -> DelayedPage:
+    arrivals = from_bytes(seqs)
+    columns = from_bytes(dues), arrivals, from_bytes(positions), from_bytes(shares, code="I")
+    count = len(arrivals)
+    if {*map(len, columns)} != {count} or (id_hashes and len(id_hashes) != count * ID_HASH_SIZE):
+        raise ValueError("the columns differ in length")
+    return DelayedPage(min(arrivals), *columns, id_hashes or None)
 
 
 # -- Queue store entries
@@ -127,10 +149,20 @@ def pages(number: int, priority: int, page_list: Sequence[Page]) -> JournalRecor
             page.stored_size,
             None if isinstance(page.seqs, range) else to_bytes(array("Q", page.seqs)),
             to_bytes(page.positions),
+            page.size,
         )
         for page in page_list
     ]
-    return kinds.PAGES, _STORE_AND_PRIORITY.pack(number, priority) + pack_values(rows)
+    return kinds.SIZED_PAGES, _STORE_AND_PRIORITY.pack(number, priority) + pack_values(rows)
+
+
+def delayed_pages(number: int, page_list: Sequence[DelayedPage]) -> JournalRecord:
+    """Build a checkpoint record that lists whole pages of a delayed exchange's messages."""
+    rows = [
+        (*map(to_bytes, (page.dues, page.seqs, page.positions, page.shares)), page.id_hashes)
+        for page in page_list
+    ]
+    return kinds.DELAYED_PAGES, STORE_ID.pack(number) + pack_values(rows)
 
 
 def loose(number: int, priority: int, entries: Sequence[tuple[int, int, int]]) -> JournalRecord:

@@ -16,6 +16,7 @@ STREAM: Final = 5
 
 # The current time, in the log and in checkpoints.
 TIME: Final = 6
+BOOT_TIME: Final = 7
 
 # Declarations: each change in the log, and the current state in checkpoints.
 VHOST_ADDED: Final = 16
@@ -41,7 +42,12 @@ PLACE: Final = 40
 PAGES: Final = 41
 LOOSE: Final = 42
 NEXT_PLACE: Final = 43
+SIZED_PAGES: Final = 44
+DELAYED_PAGES: Final = 45
 END: Final = 63
+
+ENTRY_LISTS = frozenset({PAGES, SIZED_PAGES, DELAYED_PAGES, LOOSE})
+"""The kinds that list a store's entries. Their payloads start with the store ID."""
 
 FIELDS = {
     SETTLED: "place seqs",
@@ -49,6 +55,7 @@ FIELDS = {
     RETURNED: "place rows",
     STREAM: "place first size",
     TIME: "time wall doubts steps",
+    BOOT_TIME: "time wall doubts steps boot uptime",
     VHOST_ADDED: "name",
     VHOST_REMOVED: "name",
     EXCHANGE_ADDED: "vhost name type auto_delete internal arguments place",
@@ -69,6 +76,8 @@ FIELDS = {
     NEXT_PLACE: "place",
     PLACE: "place last_seq expiring first size rows",
     PAGES: "place priority pages",
+    SIZED_PAGES: "place priority pages",
+    DELAYED_PAGES: "place pages",
     LOOSE: "place priority seqs positions shares",
 }
 """The field names of each record kind other than `MESSAGE`, in the order of `decode_values`."""

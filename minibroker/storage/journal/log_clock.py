@@ -21,6 +21,7 @@ from .journal_records import JournalRecord
 from .opening import OpenedLog
 
 if TYPE_CHECKING:
+    from ...model.vhost import VHost
     from .journal import Journal
 
 EARLIEST_VALID_TIME = 1_767_225_600_000
@@ -191,12 +192,14 @@ class LogTime:
 
     # -- Stored times
 
+    def correction(self, position: int) -> int:
+        """Return the milliseconds to subtract from a time stored in the record at `position`."""
+        return sum([step.earlier for step in self.corrections if step.position > position])
+
     def corrected(self, position: int, time: int) -> int:
         """Return a time stored in the record at `position`, with all corrections applied."""
-        for step in reversed(self.corrections):
-            if step.position <= position:
-                break
-            time -= step.earlier
+        if self.corrections:
+            time -= self.correction(position)
         return max(time, 1)  # 0 would mean "never".
 
     def needs_record(self, time: int, wall: int) -> bool:
@@ -283,16 +286,19 @@ def has_timed_entries(model: BrokerModel) -> bool:
     """Return whether any entry has an expiry time, a due time or an age, and so depends on log
     time.
     """
-    for vhost in model.vhosts.values():
-        for exchange in vhost.exchanges.values():
-            if isinstance(exchange, DelayedExchange) and exchange.held:
-                return True
-        for queue in vhost.queues.values():
-            if queue.store is not None and queue.has_timed_entries:
-                return True
-        if any(entry.expires is not None for entry in vhost.unacked_entries()):
-            return True
-    return False
+    return any(
+        has_timed_entries_outside_queues(vhost)
+        or any(each.store is not None and each.has_timed_entries for each in vhost.queues.values())
+        for vhost in model.vhosts.values()
+    )
+
+
+def has_timed_entries_outside_queues(vhost: VHost) -> bool:
+    """Return whether a virtual host has delayed messages, or unacked ones with an expiry time."""
+    exchanges = vhost.exchanges.values()
+    return any(isinstance(each, DelayedExchange) and each.held for each in exchanges) or any(
+        entry.expires is not None for entry in vhost.unacked_entries()
+    )
 
 
 def _bring_forward(model: BrokerModel, step: TimeCorrection) -> None:
@@ -303,7 +309,8 @@ def _bring_forward(model: BrokerModel, step: TimeCorrection) -> None:
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
-                exchange.shift_times_earlier(step.position, step.earlier)
+                exchange.schedule.sort_pages()  # Its messages in memory are newer than the step.
+                exchange.schedule_timer()
         for entry in vhost.unacked_entries():
             # Safe to change while unacked: the consumer cannot see the expiry time.
             if isinstance(entry, ExtendedEntry):

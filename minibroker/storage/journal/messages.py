@@ -253,16 +253,30 @@ def find_store_ref(payload: bytes, at: int, ref_count: int, store_id: int) -> tu
     raise ValueError(f"the record has no entry for store ID {store_id}")
 
 
+def _find_refs(payload: bytes) -> tuple[int, int, int]:
+    """Return a record's flags, the offset of its store references, and their number."""
+    flags, _, exchange, key, ref_count, header = FIXED_HEADER.unpack_from(payload)
+    at = FIXED_HEADER.size + exchange + key + header
+    if flags & MARKED:
+        at += MARKS_LENGTH.size + int(MARKS_LENGTH.unpack_from(payload, at)[0])
+    return flags, at, ref_count
+
+
+def sizes_of(payload: bytes) -> tuple[int, int]:
+    """Return each store's share of a message record, and the size of the body, in bytes."""
+    flags, at, ref_count = _find_refs(payload)
+    at += ref_count * STORE_REF.size
+    size = STORE_ID.unpack_from(payload, at)[0] if flags & COMPRESSED else len(payload) - at
+    return (record.HEADER_SIZE + len(payload)) // ref_count, size
+
+
 def store_refs(payload: bytes) -> list[tuple[int, int, int, int]]:
     """Return the offset, store ID, sequence number and time of each store reference in a record.
 
     Raises:
         struct.error: The payload is not a message.
     """
-    flags, _, exchange, key, ref_count, header = FIXED_HEADER.unpack_from(payload)
-    at = FIXED_HEADER.size + exchange + key + header
-    if flags & MARKED:
-        at += MARKS_LENGTH.size + int(MARKS_LENGTH.unpack_from(payload, at)[0])
+    _, at, ref_count = _find_refs(payload)
     offsets = range(at, at + ref_count * STORE_REF.size, STORE_REF.size)
     unpacked = ((offset, STORE_REF.unpack_from(payload, offset)) for offset in offsets)
     return [(offset, number, seq, time) for offset, (number, seq, time) in unpacked]

@@ -28,11 +28,11 @@ from ...model.queues.paged import PAGE_BYTES, PAGE_ENTRIES, Page, PageOrEntry, f
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from ...wire.amqp import decode_table
-from ..segments import record
 from ..segments.log import Log
 from .journal import Journal
-from .messages import DECODE_ERRORS, FIXED_HEADER, NO_PRIORITY
-from .state import Level, QueueState, RequeuedEntry, State, StoreState
+from .messages import DECODE_ERRORS, NO_PRIORITY, sizes_of
+from .restore_delayed import restore_delayed
+from .state import UNKNOWN, Level, QueueState, RequeuedEntry, Row, State, StoreState
 from .stores import DelayedExchangeStore, QueueStore
 
 
@@ -42,8 +42,7 @@ class RemainingLevel:
 
     pages: list[Page] = field(default_factory=list)
     """The pages of ready entries, in sequence order. Each page is within one segment."""
-    unacked: list[tuple[int, int, int]] = field(default_factory=list)
-    """The sequence number, position and share of each entry that was unacked."""
+    unacked: list[Row] = field(default_factory=list)
 
     def account(self, log: Log) -> None:
         """Add the entries to their segments' live counts. Raises `LogCorrupt` if a segment is too
@@ -52,7 +51,7 @@ class RemainingLevel:
         for page in self.pages:
             log.find(page.positions[-1])
             log.add_usage(page.positions[0], len(page), page.stored_size)
-        for _, position, share in self.unacked:
+        for _, position, share, _ in self.unacked:
             log.add_usage(position, 1, share)
 
 
@@ -69,7 +68,7 @@ def merge_levels(levels: Iterable[Level], settled: set[int], log: Log) -> Level:
     first, *others = levels
     if not others:
         return first
-    rows: list[tuple[int, int, int]] = []
+    rows: list[Row] = []
     for level in (first, *others):
         for page in level.pages:
             rows += _page_rows(page, settled, log)
@@ -98,7 +97,7 @@ def remaining_level(
     found = RemainingLevel()
     excluded = sorted(settled | unacked)
     intact_pages: list[Page] = []
-    rows: list[tuple[int, int, int]] = []
+    rows: list[Row] = []
     for page in level.pages:
         index = bisect_left(excluded, page.seqs[0])
         if index < len(excluded) and excluded[index] <= page.seqs[-1]:
@@ -133,17 +132,16 @@ def _out_of_order(level: Level) -> list[int]:
     return [seq for seq, (before, position) in neighbours if position < before]
 
 
-def _page_rows(page: Page, settled: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
-    """Yield the sequence number, position and share of each unsettled entry of a page.
+def _page_rows(page: Page, settled: set[int], log: Log) -> Iterator[Row]:
+    """Yield the row of each unsettled entry of a page.
 
-    The shares are computed from the records. Settled entries are not read, because their records
+    The sizes are computed from the records. Settled entries are not read, because their records
     may have been compacted away.
     """
     left = [each for each in zip(page.seqs, page.positions, strict=True) if each[0] not in settled]
     read = log.read([position for _, position in left])
     for (seq, position), (_, payload) in zip(left, read, strict=True):
-        ref_count = FIXED_HEADER.unpack_from(payload)[4]
-        yield seq, position, (record.HEADER_SIZE + len(payload)) // ref_count
+        yield seq, position, *sizes_of(payload)
 
 
 def _split_into_pages(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
@@ -160,7 +158,10 @@ def _split_into_pages(level: Level, start: int, stop: int, log: Log) -> Iterator
         seqs = level.seqs[start:end]
         is_range = seqs[-1] - seqs[0] == len(seqs) - 1
         numbers = range(seqs[0], seqs[-1] + 1) if is_range else seqs
-        yield Page(numbers, level.positions[start:end], size)
+        bodies = sum(level.details[start:end])
+        yield Page(
+            numbers, level.positions[start:end], size, False, bodies if bodies < UNKNOWN else None
+        )
         start = end
 
 
@@ -246,18 +247,7 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
     declaration = ExchangeDeclaration(name, kind, True, auto_delete, internal, table)
     exchange = vhost.add_exchange(declaration)
     if number and isinstance(exchange, DelayedExchange):
-        exchange.store = DelayedExchangeStore(journal, number)
-        store = state.stores[number]
-        held: list[tuple[int, int, Message]] = []
-        for level in store.levels.values():
-            left = remaining_level(level, store.settled, set(), [], journal.log)
-            left.account(journal.log)
-            for page in left.pages:
-                for message, arrival, due in journal.reader.read(page.positions, number):
-                    held.append(
-                        (journal.clock.corrected_time(message.position, due) or 0, arrival, message)
-                    )
-        exchange.restore(held, store.last_seq)
+        restore_delayed(DelayedExchangeStore(journal, number, exchange), state.stores[number])
 
 
 def _install_queue(vhost: VHost, declared: QueueState, store: QueueStore[Any]) -> Queue | Stream:
@@ -319,7 +309,7 @@ class _QueueFiller:
             left = remaining_level(level, state.settled, state.delivered, breaks, log)
             left.account(log)
             self.levels[priority] = list(left.pages)
-            for seq, position, _ in left.unacked:
+            for seq, position, *_ in left.unacked:
                 self._put_unacked(seq, position)
         for seq, row in state.requeued.items():
             self._put_requeued(seq, row)

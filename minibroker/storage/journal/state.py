@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...common.indexed_dict import IndexedDict
+from ...model.exchanges.schedule import DelayedPage
 from ...model.queues.paged import Page
 from ..segments import record
 from . import kinds
@@ -32,6 +33,11 @@ SETTINGS = {
 fields.
 """
 
+UNKNOWN = 1 << 63
+"""The detail of an entry whose message record has not been read."""
+
+Row = tuple[int, int, int, int]
+"""The sequence number, position, share and detail of an entry. See `Level.details`."""
 BindingKey = tuple[str, str, bool, str, str, bytes]
 """Virtual host, source, whether the destination is a queue, destination, routing key, arguments."""
 
@@ -48,16 +54,18 @@ class Level:
     seqs: array[int] = field(default_factory=_numbers)
     positions: array[int] = field(default_factory=_numbers)
     shares: array[int] = field(default_factory=_numbers)
+    details: array[int] = field(default_factory=_numbers)
+    """The body sizes, or the due times in a delayed exchange. Either may be `UNKNOWN`."""
 
-    def rows(self) -> Iterator[tuple[int, int, int]]:
-        """Return an iterator over the sequence number, position and share of each single entry."""
-        return zip(self.seqs, self.positions, self.shares, strict=True)
+    def rows(self) -> Iterator[Row]:
+        """Return an iterator over the single entries."""
+        return zip(self.seqs, self.positions, self.shares, self.details, strict=True)
 
-    def fill(self, rows: Iterable[tuple[int, int, int]]) -> None:
+    def fill(self, rows: Iterable[Row]) -> None:
         """Replace the single entries with `rows`."""
         columns = zip(*rows, strict=True)
-        found = [array("Q", column) for column in columns] or [_numbers() for _ in range(3)]
-        self.seqs, self.positions, self.shares = found
+        found = [array("Q", column) for column in columns] or [_numbers() for _ in range(4)]
+        self.seqs, self.positions, self.shares, self.details = found
 
 
 @dataclass(slots=True)
@@ -80,6 +88,8 @@ class StoreState:
     by_priority: bool = False
     """Whether the entries are separated by priority."""
     is_stream: bool = False
+    is_exchange: bool = False
+    delayed_pages: list[DelayedPage] = field(default_factory=list)
     levels: dict[int, Level] = field(default_factory=dict)
     """The levels, by the priority in the records. Without `by_priority`, the only key is 0."""
     settled: set[int] = field(default_factory=set)
@@ -119,7 +129,7 @@ class StoreState:
         for level in self.levels.values():
             level.fill([row for row in level.rows() if row[0] not in self.settled])
         self.delivered -= self.settled
-        if not any(level.pages for level in self.levels.values()):
+        if not self.delayed_pages and not any(level.pages for level in self.levels.values()):
             self.settled.clear()
         self._unpruned = len(self.settled)
 
@@ -184,7 +194,7 @@ class State:
         """Add an exchange, and a store for it if the last value, the store ID, is not 0."""
         self.exchanges[vhost, name] = [vhost, name, *values]
         if values[-1]:
-            self.add_store(values[-1], StoreState())
+            self.add_store(values[-1], StoreState(is_exchange=True))
 
     def add_queue(self, queue: QueueState) -> None:
         """Add a queue with an empty store."""
@@ -296,6 +306,8 @@ def _replay_message(state: State, records: bytes, start: int, length: int, posit
         at += MARKS_LENGTH.size + MARKS_LENGTH.unpack_from(records, at)[0]
     share = (length + record.HEADER_SIZE) // ref_count
     body = at + ref_count * STORE_REF.size
+    # A compressed body starts with its uncompressed size.
+    size = STORE_ID.unpack_from(records, body)[0] if flags & COMPRESSED else start + length - body
     while at < body:
         number, seq, time = STORE_REF.unpack_from(records, at)
         at += STORE_REF.size
@@ -313,6 +325,7 @@ def _replay_message(state: State, records: bytes, start: int, length: int, posit
         level.seqs.append(seq)
         level.positions.append(position)
         level.shares.append(share)
+        level.details.append(time if store.is_exchange else size)
         if seq > store.last_seq:
             store.last_seq = seq
         # A spilled message's number was reused. The earlier records referred to that message.
@@ -322,8 +335,7 @@ def _replay_message(state: State, records: bytes, start: int, length: int, posit
         if time:
             store.expiring = True
         if store.is_stream:
-            size = start + length - body  # A compressed body starts with its uncompressed size.
-            store.size += STORE_ID.unpack_from(records, body)[0] if flags & COMPRESSED else size
+            store.size += size
 
 
 def apply(state: State, kind: int, payload: bytes) -> None:
@@ -336,7 +348,7 @@ def apply(state: State, kind: int, payload: bytes) -> None:
     if kind in {kinds.SETTLED, kinds.DELIVERED, kinds.RETURNED, kinds.STREAM}:
         if values[0] in state.stores:  # Otherwise the queue has been deleted.
             _apply_to_store(state.stores[values[0]], kind, values[1:])
-    elif kind in {kinds.PLACE, kinds.PAGES, kinds.LOOSE}:
+    elif kind == kinds.PLACE or kind in kinds.ENTRY_LISTS:
         _apply_to_store(state.stores[values[0]], kind, values[1:])
     elif kind == kinds.PARAMETER_SET and values[3] is None:
         state.parameters.pop(tuple(values[:3]), None)
@@ -360,7 +372,9 @@ def _apply_to_store(store: StoreState, kind: int, values: list[Any]) -> None:
         case kinds.PLACE:
             store.last_seq, store.expiring, store.first, store.size, rows = values
             store.add_requeued(rows)
-        case kinds.PAGES:
+        case kinds.DELAYED_PAGES:
+            store.delayed_pages += values[0]
+        case kinds.PAGES | kinds.SIZED_PAGES:
             priority, pages = values
             store.level(priority).pages += pages
         case kinds.LOOSE:
@@ -369,6 +383,7 @@ def _apply_to_store(store: StoreState, kind: int, values: list[Any]) -> None:
             level.seqs += seqs
             level.positions += positions
             level.shares += shares
+            level.details += array("Q", [UNKNOWN]) * len(seqs)
 
 
 def _set_times(state: State, time: int, wall: int, doubts: list[Any], steps: list[Any]) -> None:

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar, cast
 
 from ...common.descriptors import explain_error
 from ...errors import InternalError, LogCorrupt
+from ...model.exchanges.delayed import DelayedExchange
+from ...model.exchanges.schedule import DelayedPage
 from ...model.exchanges.store import AbstractExchangeStore
 from ...model.message import Message, copy_message, spilled_copy
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
@@ -33,7 +35,7 @@ for spilling.
 """
 RECORD_OVERHEAD = 100
 """The approximate size of a message record without its body, in bytes."""
-
+READ_ERRORS = (LogCorrupt, OSError, *DECODE_ERRORS)
 
 QueueT = TypeVar("QueueT", bound=Queue | Stream)
 
@@ -106,6 +108,24 @@ class BaseStore:
             self.settled.append(seq)
             self.journal.dropped.append(message)
 
+    def page_out(self, written: int) -> bool:
+        """Page out some entries that are before position `written`. Returns whether more remain."""
+        return False
+
+    def page_end(self, position: int) -> int:
+        """Return the end position of the segment that contains `position`.
+
+        A page must not span segments, so that its size can be attributed to one segment.
+        """
+        return self.journal.log.find(position).end
+
+    def on_page_discarded(self, page: Page | DelayedPage) -> None:
+        """Record that all entries of a page are settled, without loading them."""
+        if not self.dirty:
+            self._mark_dirty()
+        self.settled.extend(page.seqs)
+        self.journal.dropped_pages.append(page)
+
     def flush_outcomes(self, outcomes: list[JournalRecord | Callable[[], JournalRecord]]) -> None:
         """Move the pending requeues, deliveries and settlements into `outcomes` as records.
 
@@ -175,6 +195,10 @@ class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
 
     # -- Paging
 
+    def page_out(self, written: int) -> bool:
+        """Page out some entries that are before position `written`. Returns whether more remain."""
+        return not self.queue.deleted and self.queue.page_out(written)
+
     def can_page_out(self, entry: Entry) -> bool:
         """Return whether an entry can be rebuilt from its record: it is written and was never
         delivered.
@@ -223,13 +247,6 @@ class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
             self._mark_dirty()
         return bool(found)
 
-    def page_end(self, position: int) -> int:
-        """Return the end position of the segment that contains `position`.
-
-        A page must not span segments, so that its size can be attributed to one segment.
-        """
-        return self.journal.log.find(position).end
-
     def on_paged_out(self, page: Page, entries: list[Entry]) -> None:
         """Remove the entries of a paged-out page from the memory alarm's count."""
         alarm = self.journal.alarm
@@ -247,12 +264,16 @@ class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
             # The page's sequence numbers override the records': see `restore._out_of_order`.
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
-        except (LogCorrupt, OSError, *DECODE_ERRORS) as error:
-            reason = (
-                f"{self.queue!r} cannot be read from the data directory: {explain_error(error)}"
-            )
-            raise InternalError(reason) from error
+        except READ_ERRORS as error:
+            raise _read_error(self.queue, error) from error
         return entries
+
+    def body_size(self, page: Page) -> int:
+        """Return the total size of a page's bodies. Raises `InternalError` like `load`."""
+        if page.size is None:
+            page.size = sum([len(entry.message.body) for entry in self.load(page)])
+            self.journal.unindexed_reads += len(page)
+        return page.size
 
     def on_paged_in(self, entries: list[Entry]) -> None:
         """Add loaded entries, which now stay in memory, to the memory alarm's count."""
@@ -260,13 +281,6 @@ class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
         if alarm is not None:
             for entry in entries:
                 alarm.on_enqueue(entry)
-
-    def on_page_discarded(self, page: Page) -> None:
-        """Record that all entries of a page are settled, without loading them."""
-        if not self.dirty:
-            self._mark_dirty()
-        self.settled.extend(page.seqs)
-        self.journal.dropped_pages.append(page)
 
 
 class QuorumQueueStore(QueueStore[QuorumQueue]):
@@ -319,7 +333,7 @@ class StreamStore(QueueStore[Stream]):
             self._mark_dirty()
         self.journal.dropped.append(entry.message)
 
-    def on_page_discarded(self, page: Page) -> None:
+    def on_page_discarded(self, page: Page | DelayedPage) -> None:
         """Record that retention has removed a page."""
         self.truncated = True
         if not self.dirty:
@@ -352,20 +366,54 @@ class DelayedEntry:
 class DelayedExchangeStore(BaseStore, AbstractExchangeStore):
     """The store of a delayed exchange, which holds messages until they are due."""
 
-    __slots__ = ()
+    __slots__ = ("exchange",)
+
+    def __init__(self, journal: Journal, store_id: int, exchange: DelayedExchange) -> None:
+        """Create the store, and attach it to `exchange`."""
+        super().__init__(journal, store_id)
+        self.exchange = exchange
+        exchange.attach_store(self)
 
     @property
     def store(self) -> DelayedExchangeStore:
         """This store itself, so that it can serve as the `queue` of a `DelayedEntry`."""
         return self
 
-    def on_held(self, message: Message, arrival: int, due: int) -> None:
-        """Record that the exchange holds a message until the time `due`."""
-        self.on_enqueue(cast("Entry", DelayedEntry(self, message, arrival, due)))
+    def on_held(self, message: Message, arrival: int, due: int) -> Message:
+        """Record that a message is held until `due`. Returns it, or a copy to hold instead."""
+        entry = DelayedEntry(self, message, arrival, due)
+        self.on_enqueue(cast("Entry", entry))
+        return entry.message
 
     def on_released(self, message: Message, arrival: int) -> None:
         """Record that the exchange has released a message."""
         self.settle(arrival, message)
+
+    def page_out(self, written: int) -> bool:
+        """Page out some entries that are before position `written`. Returns whether more remain."""
+        return self.exchange.schedule.page_out(written)
+
+    def load(self, position: int) -> Message:
+        """Load the message at a log position. Raises `InternalError` if that fails."""
+        try:
+            return self.journal.reader.read([position], self.store_id)[0].message
+        except READ_ERRORS as error:
+            raise _read_error(self.exchange, error) from error
+
+    def load_ids(self, page: DelayedPage) -> list[str | None]:
+        """Load the message IDs of a page, one at a time because the bodies may be large."""
+        self.journal.unindexed_reads += len(page)
+        return [self.load(position).properties.message_id for position in page.positions]
+
+    def correction(self, position: int) -> int:
+        """Return the milliseconds by which a stored message is due before its stored time."""
+        times = self.journal.clock.times
+        return times.correction(position) if times.corrections else 0
+
+
+def _read_error(owner: object, error: Exception) -> InternalError:
+    reason = explain_error(error)
+    return InternalError(f"{owner!r} cannot be read from the data directory: {reason}")
 
 
 def _requeue_record(

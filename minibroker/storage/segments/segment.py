@@ -19,7 +19,7 @@ from .filesystem import File
 from .record import from_bytes, to_bytes
 
 MAGIC = b"\x89MBLOG\r\n"
-VERSION = 4
+VERSION = 5
 DENSE, SPARSE = 1, 2
 _FIELDS = struct.Struct("<8sHHQQQ16s")
 _CRC = struct.Struct("<I")

@@ -51,7 +51,7 @@ class RecordingObserver(HistoryObserver):
         self, exchange: str, held: Message, message: Message, to: Sequence[BaseQueue]
     ) -> None:
         """Record that an exchange released a delayed message, and link the released copy."""
-        if (trail := self.recorder.find_trail(held)) is not None:
+        if (trail := self.recorder.find_delayed(held)) is not None:
             self.recorder.add_alias(trail, message)
         super().on_delay_release(exchange, held, message, to)
 

@@ -22,7 +22,7 @@ def state(*names: str, seqs: tuple[int, ...] = ()) -> State:
     for number, name in enumerate(names, start=1):
         found.queues[number] = queue(number, name)
         columns = array("Q", seqs), array("Q", [seq * 100 for seq in seqs]), array("Q", seqs)
-        found.add_store(number, StoreState(levels={0: Level([], *columns)}))
+        found.add_store(number, StoreState(levels={0: Level([], *columns, array("Q", seqs))}))
         found.stores[number].last_seq = max(seqs, default=0)
     return found
 

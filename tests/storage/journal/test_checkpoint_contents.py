@@ -119,7 +119,7 @@ def test_pages_may_have_gaps_and_span_several_records(
     for _ in range(2):
         world.broker.sync()
     records = capture(world.broker._model)
-    assert sum(kind == kinds.PAGES for kind, _ in records) > 2
+    assert sum(kind == kinds.SIZED_PAGES for kind, _ in records) > 2
     before = durable_state(world.broker)
     world.restart()
     assert durable_state(world.broker) == before

@@ -185,7 +185,7 @@ def test_exchange_is_restored_with_its_store_if_it_has_one(channel: Channel) -> 
     assert (name, kind, auto_delete, internal, store) == ("d", "x-delayed-message", False, False, 6)
     assert decode_table(arguments)[0] == delayed
     assert state.exchanges["/", "amq.rabbitmq.trace"][4] is True
-    assert state.stores == {6: StoreState()}
+    assert state.stores == {6: StoreState(is_exchange=True)}
     applied(journal_records.make_record(kinds.EXCHANGE_REMOVED, "/", "d"), state=state)
     assert not state.stores
     assert ("/", "d") not in state.exchanges

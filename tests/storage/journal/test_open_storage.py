@@ -225,4 +225,7 @@ def test_delayed_exchange_stores_are_restored(world: RestartableBroker, channel:
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     world.broker.sync()
-    assert opened(world.files.after_kill()).state.stores == {1: StoreState(), 2: StoreState()}
+    assert opened(world.files.after_kill()).state.stores == {
+        1: StoreState(),
+        2: StoreState(is_exchange=True),
+    }

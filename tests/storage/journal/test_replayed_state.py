@@ -18,6 +18,7 @@ def filled(seqs: list[int]) -> Level:
         level.seqs.append(seq)
         level.positions.append(10 * seq)
         level.shares.append(seq + 1)
+        level.details.append(seq)
     return level
 
 

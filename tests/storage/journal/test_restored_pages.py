@@ -37,6 +37,7 @@ def written(
             level.seqs.append(entry.seq)
             level.positions.append(entry.message.position)
             level.shares.append(entry.message.stored_size)
+            level.details.append(size)
     log.sync()
     return log, level
 
@@ -48,6 +49,7 @@ def part(level: Level, seqs: range | list[int]) -> Level:
         found.seqs.append(seq)
         found.positions.append(level.positions[seq - 1])
         found.shares.append(level.shares[seq - 1])
+        found.details.append(level.details[seq - 1])
     return found
 
 
@@ -113,7 +115,7 @@ def test_unacked_entries_are_listed_separately_with_position_and_share() -> None
     found = remaining_level(level, {4}, {2, 9}, [], log)
     assert numbers(found.pages) == [1, 3, 5, 6, 7, 8, 10]
     assert found.unacked == [
-        (seq, level.positions[seq - 1], level.shares[seq - 1]) for seq in (2, 9)
+        (seq, level.positions[seq - 1], level.shares[seq - 1], 0) for seq in (2, 9)
     ]
 
 
@@ -135,7 +137,7 @@ def test_page_with_settled_or_unacked_entries_is_split(gone: set[int], out: set[
     left.pages += [page(level, range(1, 6)), page(level, [6, 7, 8, 9, 10])]
     found = remaining_level(left, gone, out - gone, [], log)
     assert numbers(found.pages) == [seq for seq in range(1, 21) if seq not in gone | out]
-    assert [seq for seq, _, _ in found.unacked] == sorted(out - gone)
+    assert [seq for seq, *_ in found.unacked] == sorted(out - gone)
     check(found.pages, level, log)
 
 
