@@ -14,13 +14,13 @@ from ...common.failures import describe_error
 from ...common.signals import raised_by_signal_handler
 from ...errors import LogCorrupt
 from ..journal import checkpoint as checkpoints
-from ..journal.capture import capture, live_positions
+from ..journal.capture import Capture, LiveRecords
 from ..journal.journal_records import JournalRecord, limits_set, make_record
 from ..journal.kinds import NEXT_PLACE
-from ..journal.log_clock import has_timed_entries
 from ..journal.opening import OpenedLog
 from ..segments.rewrite import Rewrite, select_for_rewrite
 from .disk_space import CHECKPOINT_BYTES_PER_ENTRY
+from .pacing import Pacer
 from .writer import LogWriter
 
 REWRITE_RATE = 32 << 20
@@ -32,6 +32,12 @@ MAX_RECORDS_UNDER_LOCK = 2000
 
 A larger batch is committed separately first.
 """
+MAX_QUEUES_UNDER_LOCK = 256
+"""The number of queues up to which a checkpoint copies all of them without releasing the lock."""
+PREPARATION_ROUNDS = 3
+"""How often more queues are copied in advance. Each round repeats those that have changed."""
+MAX_UNINDEXED_READS = 4096
+"""The value of `Journal.unindexed_reads` above which a checkpoint saves the next run time."""
 MIN_INTERVAL = 0.05
 """Minimum time between two compaction runs, in seconds."""
 SMALL_SIZE = 16 << 10
@@ -78,6 +84,15 @@ class Compactor:
             self.log.segment_size, 2 * self.space.checkpoint_size
         )
 
+    def on_restored(self) -> None:
+        """Make a checkpoint due if opening had to read a backlog, as after an upgrade."""
+        if self._has_new_index:
+            self._checkpoint_due = 0
+
+    @property
+    def _has_new_index(self) -> bool:
+        return self.writer.journal.unindexed_reads > MAX_UNINDEXED_READS
+
     def commit(self) -> None:
         """Write the next batch, write a checkpoint if one is due, and then compact the log."""
         self.run_guarded(self._commit)
@@ -113,6 +128,7 @@ class Compactor:
         A disk error is logged, not raised, and the checkpoint is retried later: the previous
         checkpoint and the records after it describe the same state.
         """
+        self.writer.journal.unindexed_reads = 0
         captured = self.write_and_capture()
         if captured is None:
             return
@@ -121,7 +137,9 @@ class Compactor:
             # Start a new segment, so that all segments before the checkpoint can be reclaimed.
             self.log.roll()
             older = checkpoints.find(self.files)
-            size = checkpoints.write(self.files, position, self.log.identity, records)
+            size = checkpoints.write(
+                self.files, position, self.log.identity, Pacer(self.writer).paced(records)
+            )
         except OSError as error:
             self._warn_once("cannot write a checkpoint: %s", error)
             self._postpone_checkpoint()
@@ -134,12 +152,31 @@ class Compactor:
         kept = checkpoints.checkpoint_name(position)
         self._delete(name for name in older if name != kept)
 
-    def write_and_capture(self) -> tuple[int, list[JournalRecord]] | None:
+    def write_and_capture(self) -> tuple[int, Iterable[JournalRecord]] | None:
         """Commit, and capture the broker's state at that commit.
 
         Returns:
-            The log position and the records of a checkpoint, or `None` if the commit failed.
+            The log position and the records of a checkpoint, or `None` if the commit failed. The
+            records are built during iteration, which any thread may do without the lock.
         """
+        capture = Capture(self.writer.model)
+        self.writer.on_stores_changed = capture.invalidate
+        try:
+            self._prepare(capture)
+            return self._write_and_finish(capture)
+        finally:
+            self.writer.on_stores_changed = None
+
+    def _prepare(self, capture: Capture) -> None:
+        pacer = Pacer(self.writer)
+        for _ in range(PREPARATION_ROUNDS):
+            with self.writer.lock:
+                missing = capture.missing
+            if len(missing) <= MAX_QUEUES_UNDER_LOCK:
+                return
+            pacer.run_locked(capture.prepare, missing)
+
+    def _write_and_finish(self, capture: Capture) -> tuple[int, Iterable[JournalRecord]] | None:
         records: list[Iterable[JournalRecord]] = []
         errors: list[Exception] = []
         if len(self.writer.journal.items) > MAX_RECORDS_UNDER_LOCK:
@@ -150,9 +187,7 @@ class Compactor:
         def captured() -> None:
             try:
                 records.append([make_record(NEXT_PLACE, self.writer.journal.next_store_id)])
-                if has_timed_entries(self.writer.model):
-                    records.append([self.writer.journal.clock.time_record()])
-                records.append(capture(self.writer.model))
+                records.append(capture.finish(self.writer.journal.clock))
             except Exception as error:
                 if raised_by_signal_handler(error):
                     raise
@@ -163,7 +198,7 @@ class Compactor:
             return None
         if errors:
             raise errors[0]
-        return self.writer.commit_end, [*chain(*records)]
+        return self.writer.commit_end, chain(*records)
 
     def _postpone_checkpoint(self) -> None:
         """Delay the next checkpoint. The previous one and the records after it describe the same
@@ -243,6 +278,9 @@ class Compactor:
     def save_final_state(self) -> None:
         """Write a checkpoint when the broker closes, unless replaying the log is cheaper."""
         log, journal = self.log, self.writer.journal
+        if self._has_new_index:
+            self.make_checkpoint()
+            return
         is_stale = journal.clock.record_is_stale
         if log.end == self.checkpoint and not is_stale:
             return
@@ -311,15 +349,17 @@ class Compactor:
             old = select_for_rewrite(self.log, self.checkpoint, max_bytes)
         if not old:
             return False
-        # Sync first: after a power failure, messages whose acks were not on disk are needed again.
+        pacer = Pacer(self.writer)
+        with self.writer.lock:
+            live = LiveRecords(self.writer.model, old[0].base, old[-1].end)
+        pacer.run_locked(live.add_queue, live.queues)
+        with self.writer.lock:
+            pieces = live.finish()
+        # After a power failure, messages whose acks were not on disk would be needed again.
         self.writer.write(sync=True)
         if self.writer.failed:
             return False
-        with self.writer.lock:
-            positions = live_positions(
-                self.writer.model, self.writer.journal, old[0].base, old[-1].end
-            )
-        self._rewrite = Rewrite(self.log, old, list(positions))
+        self._rewrite = Rewrite(self.log, old, live.positions(pacer.paced(pieces)))
         self._steps = iter(self._rewrite)
         return True
 

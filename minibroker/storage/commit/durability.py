@@ -10,7 +10,7 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -68,6 +68,7 @@ class Durability:
         self._files = files
         storage.state.stores.clear()
         self._writer, self.compactor = self.committer.writer, self.committer.compactor
+        self.compactor.on_restored()
         self._writer.check_space()
         _open_logs.add(self)
         _register_child_finalizers()
@@ -153,7 +154,7 @@ class Durability:
         for part in checkpoints.encode_chunks(position, self._writer.log.identity, records):
             yield checkpoints.checkpoint_name(position), part
 
-    def _capture(self, stack: ExitStack) -> tuple[int, list[JournalRecord], Iterator[Chunk]]:
+    def _capture(self, stack: ExitStack) -> tuple[int, Iterable[JournalRecord], Iterator[Chunk]]:
         """Return a checkpoint's position and records, and the segments at that point in time."""
         log = self._writer.log
         with self._writer.exclusive_commit() as acquired:

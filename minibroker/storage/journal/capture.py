@@ -1,8 +1,7 @@
 """Captures a broker's state as checkpoint records, and finds the log records that are still live.
 
-`capture` and `live_positions` are called with the broker lock held, but only copy lists at that
-point, which is enough because entries, pages and bindings do not change. The expensive work happens
-without the lock, when the result is iterated.
+Only lists are copied with the broker lock held, which is enough because entries, pages and bindings
+do not change. The expensive work happens without the lock, when the result is iterated.
 """
 
 from __future__ import annotations
@@ -16,29 +15,83 @@ from typing import TypeAlias
 
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
-from ...model.message import Message
+from ...model.exchanges.schedule import DelayedPage, HeldMessage
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.held import DUE_BY_REASON
 from ...model.queues.paged import Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from . import journal_records, kinds
-from .journal import Journal, store_id_of
+from .journal import store_id_of
 from .journal_records import JournalRecord
-from .stores import DelayedExchangeStore, requeue_row
+from .log_clock import LogClock, has_timed_entries_outside_queues
+from .stores import BaseStore, DelayedExchangeStore, QueueStore, requeue_row
 
-PAGES_PER_RECORD = 4096
+PAGES_PER_RECORD = 512
 """Maximum number of pages in one record."""
 RecordBuilder: TypeAlias = Callable[[list[Entry]], Iterator[JournalRecord]]
 """A function that builds a queue's checkpoint records, given the queue's unacked entries."""
 
 
-def capture(model: BrokerModel) -> Iterator[JournalRecord]:
-    """Return the checkpoint records for all of a broker's durable state.
+class Capture:
+    """The copies of the durable queues for one checkpoint. Methods require the broker lock.
 
-    Call this immediately after taking a batch, so that the result matches the log up to and
-    including that batch.
+    Copying 50,000 queues at once would stall all clients, so `prepare` copies them beforehand, in
+    as many time slices as it takes. A copy stays valid until the log gets a record about its queue.
     """
+
+    def __init__(self, model: BrokerModel) -> None:
+        self._model = model
+        self._copies: dict[BaseQueue, RecordBuilder | None] = {}
+        self._is_timed = False
+
+    @property
+    def missing(self) -> set[BaseQueue]:
+        """The queues that have no valid copy."""
+        queues = chain.from_iterable(vhost.queues.values() for vhost in self._model.vhosts.values())
+        return set(queues).difference(self._copies)
+
+    def prepare(self, queue: BaseQueue) -> None:
+        """Copy a queue in advance, unless channels have some of its entries."""
+        if not has_entries_elsewhere(queue):
+            self._copy(queue)
+
+    def invalidate(self, stores: Iterable[BaseStore]) -> None:
+        """Discard the copies of the queues whose stores have changed."""
+        for store in stores:
+            if isinstance(store, QueueStore):
+                self._copies.pop(store.queue, None)
+
+    def _copy(self, queue: BaseQueue) -> None:
+        if queue.store is None or queue.deleted:
+            self._copies[queue] = None
+        else:
+            self._copies[queue] = _snapshot_queue(queue)
+            self._is_timed = self._is_timed or queue.has_timed_entries
+
+    def finish(self, clock: LogClock) -> Iterator[JournalRecord]:
+        """Copy the remaining state, and return the checkpoint records for all durable state.
+
+        Call this immediately after taking a batch, so that the result matches the log up to and
+        including that batch.
+        """
+        model, remaining = self._model, self.missing
+        for queue in remaining:
+            self._copy(queue)
+        parts = [_broker_records(model)]
+        for vhost in model.vhosts.values():
+            unacked = [entry for entry in vhost.unacked_entries() if entry.queue in remaining]
+            self._is_timed = self._is_timed or has_timed_entries_outside_queues(vhost)
+            parts.append(_vhost_records(vhost, self._copies, unacked))
+        return chain([clock.time_record()] if self._is_timed else (), *parts)
+
+
+def has_entries_elsewhere(queue: BaseQueue) -> bool:
+    """Return whether `VHost.unacked_entries` may include entries of a queue."""
+    return bool(queue.unacked or queue.vhost.dead_letters.postponed)
+
+
+def _broker_records(model: BrokerModel) -> Iterable[JournalRecord]:
     found: list[JournalRecord] = [journal_records.limits_set(None, model.limits)]
     found += [journal_records.make_record(kinds.VHOST_ADDED, name) for name in model.vhosts]
     for user in model.users.by_name.values():
@@ -52,15 +105,17 @@ def capture(model: BrokerModel) -> Iterator[JournalRecord]:
             )
     for key, value in model.parameters.items():
         found.append(journal_records.make_record(kinds.PARAMETER_SET, *key, value))
-    return chain(found, *[_vhost_records(vhost) for vhost in model.vhosts.values()])
+    return found
 
 
-def _vhost_records(vhost: VHost) -> Iterator[JournalRecord]:
-    exchanges = vhost.exchanges.values()
-    queues = {
-        each: _snapshot_queue(each) for each in vhost.queues.values() if each.store is not None
+def _vhost_records(
+    vhost: VHost, copies: dict[BaseQueue, RecordBuilder | None], unacked: list[Entry]
+) -> Iterator[JournalRecord]:
+    exchanges = [each for each in vhost.exchanges.values() if each.durable and each.name]
+    bindings = list(chain.from_iterable([each.bindings for each in exchanges if each.is_bound]))
+    held: dict[Exchange, Iterator[JournalRecord]] = {
+        each: _snapshot_held(each) for each in exchanges if isinstance(each, DelayedExchange)
     }
-    bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
     bound = (
         journal_records.bound(kinds.BOUND, vhost.name, each)
         for each in bindings
@@ -68,7 +123,8 @@ def _vhost_records(vhost: VHost) -> Iterator[JournalRecord]:
     )
     return chain(
         list(_declaration_records(vhost)),
-        _queue_records(queues, list(vhost.unacked_entries())),
+        _exchange_records(vhost, exchanges, held),
+        _queue_records(list(vhost.queues.values()), copies, unacked),
         bound,
     )
 
@@ -79,41 +135,50 @@ def _declaration_records(vhost: VHost) -> Iterator[JournalRecord]:
         yield journal_records.policy_set(vhost.name, policy, operator=False)
     for policy in vhost.policies.list(operator=True):
         yield journal_records.policy_set(vhost.name, policy, operator=True)
-    for exchange in vhost.exchanges.values():
-        is_predeclared = not exchange.name or exchange.name.startswith("amq.")
-        if exchange.durable and not is_predeclared:
-            yield from _exchange_records(vhost, exchange)
 
 
-def _exchange_records(vhost: VHost, exchange: Exchange) -> Iterator[JournalRecord]:
-    store = exchange.store
-    if not isinstance(exchange, DelayedExchange) or not isinstance(store, DelayedExchangeStore):
-        yield journal_records.exchange_added(vhost.name, exchange, 0)
-        return
-    yield journal_records.exchange_added(vhost.name, exchange, store.store_id)
-    yield journal_records.store_record(store.store_id, exchange.arrivals)
-    if pages := exchange.schedule.pages:
-        yield journal_records.delayed_pages(store.store_id, pages)
-    held = sorted(
-        (arrival, message.position, message.stored_size)
-        for _, arrival, message in exchange.schedule.in_memory.values()
-        if message.position
-    )
-    if held:
-        yield journal_records.loose(store.store_id, 0, held)
+def _exchange_records(
+    vhost: VHost, exchanges: list[Exchange], held: dict[Exchange, Iterator[JournalRecord]]
+) -> Iterator[JournalRecord]:
+    for exchange in exchanges:
+        if not exchange.name.startswith("amq."):
+            store = exchange.store
+            number = store.store_id if isinstance(store, DelayedExchangeStore) else 0
+            yield journal_records.exchange_added(vhost.name, exchange, number)
+            yield from held.get(exchange, ())
+
+
+def _snapshot_held(exchange: DelayedExchange) -> Iterator[JournalRecord]:
+    store, schedule = exchange.store, exchange.schedule
+    if not isinstance(store, DelayedExchangeStore):
+        return iter(())
+    in_memory = list(schedule.in_memory.values())
+    return _held_records(store.store_id, exchange.arrivals, schedule.pages[:], in_memory)
+
+
+def _held_records(
+    number: int, arrivals: int, pages: list[DelayedPage], in_memory: list[HeldMessage]
+) -> Iterator[JournalRecord]:
+    yield journal_records.store_record(number, arrivals)
+    for start in range(0, len(pages), PAGES_PER_RECORD):
+        yield journal_records.delayed_pages(number, pages[start : start + PAGES_PER_RECORD])
+    rows = [(seq, each.position, each.stored_size) for _, seq, each in in_memory if each.position]
+    if rows:
+        yield journal_records.loose(number, 0, sorted(rows))
 
 
 # -- Queue entries
 
 
 def _queue_records(
-    queues: dict[BaseQueue, RecordBuilder], all_unacked: list[Entry]
+    queues: list[BaseQueue], copies: dict[BaseQueue, RecordBuilder | None], all_unacked: list[Entry]
 ) -> Iterator[JournalRecord]:
     unacked: defaultdict[BaseQueue, list[Entry]] = defaultdict(list)
     for entry in all_unacked:
         unacked[entry.queue].append(entry)
-    for queue, records in queues.items():
-        yield from records(unacked[queue])
+    for queue in queues:
+        if (records := copies.pop(queue)) is not None:
+            yield from records(unacked.get(queue, []))
 
 
 def _snapshot_queue(queue: BaseQueue) -> RecordBuilder:
@@ -205,39 +270,62 @@ def _level_records(
 # -- Live records
 
 
-def live_positions(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
-    """Return the positions of the live message records from `base` up to `end`, in ascending order.
+class LiveRecords:
+    """A search for the live message records from position `base` up to `end`.
 
-    Messages that were settled since the last commit count as live, because a power failure would
-    restore them.
+    The result lacks messages that were settled before or during the search, so their settlements
+    must be on disk before their records are discarded. All methods except `positions` require the
+    broker lock, which may be released between them, because these records cannot become live.
     """
-    messages = list(journal.dropped)
-    pieces: list[PageOrEntry] = list(journal.dropped_pages)
-    if journal.written is not None:
-        messages += journal.written.dropped
-        pieces += journal.written.dropped_pages
-    for vhost in model.vhosts.values():
-        for exchange in vhost.exchanges.values():
-            if isinstance(exchange, DelayedExchange):
-                messages += [message for _, _, message in exchange.all_held()]
-        pieces += vhost.unacked_entries()
-        for queue in vhost.queues.values():
-            if queue.store is not None:
-                pieces += _all_pieces(queue)
-    return _positions(messages, pieces, base, end)
 
+    def __init__(self, model: BrokerModel, base: int, end: int) -> None:
+        self._model, self._base, self._end = model, base, end
+        self.queues = [each for vhost in model.vhosts.values() for each in vhost.queues.values()]
+        self._remaining: list[BaseQueue] = []
+        self._pieces: list[PageOrEntry | DelayedPage | HeldMessage] = []
 
-def _positions(
-    messages: list[Message], pieces: list[PageOrEntry], base: int, end: int
-) -> Iterator[int]:
-    found = {message.position for message in messages}
-    for piece in pieces:
-        if isinstance(piece, Page):
-            positions = piece.positions
-            found.update(positions[bisect_left(positions, base) : bisect_left(positions, end)])
+    def add_queue(self, queue: BaseQueue) -> None:
+        """Add the entries of one of the `queues`."""
+        if queue.store is None:
+            return
+        if has_entries_elsewhere(queue):
+            self._remaining.append(queue)
         else:
-            found.add(piece.queue.original_message(piece).position)
-    yield from sorted(position for position in found if position and base <= position < end)
+            self._pieces += _all_pieces(queue)
+
+    def finish(self) -> list[PageOrEntry | DelayedPage | HeldMessage]:
+        """Add all other entries, and return the argument for `positions`."""
+        pieces = self._pieces
+        for queue in self._remaining:
+            pieces += _all_pieces(queue)
+        for vhost in self._model.vhosts.values():
+            pieces += vhost.unacked_entries()
+            for exchange in vhost.exchanges.values():
+                if isinstance(exchange, DelayedExchange):
+                    pieces += exchange.schedule.pages
+                    pieces += exchange.schedule.in_memory.values()
+        return pieces
+
+    def positions(self, pieces: Iterable[PageOrEntry | DelayedPage | HeldMessage]) -> list[int]:
+        """Return the positions of the live records in ascending order."""
+        base, end = max(self._base, 1), self._end
+        found: set[int] = set()
+        for piece in pieces:
+            if isinstance(piece, Page):
+                positions = piece.positions
+                found.update(positions[bisect_left(positions, base) : bisect_left(positions, end)])
+            elif isinstance(piece, DelayedPage):
+                if base <= piece.positions[0] < end:  # A page lies within one segment.
+                    found.update(piece.positions)
+            else:
+                message = (
+                    piece.message
+                    if isinstance(piece, HeldMessage)
+                    else piece.queue.original_message(piece)
+                )
+                if base <= message.position < end:
+                    found.add(message.position)
+        return sorted(found)
 
 
 def _all_pieces(queue: BaseQueue) -> Iterator[PageOrEntry]:

@@ -24,6 +24,8 @@ _FIELDS = struct.Struct("<8sHQ16s")
 _COUNT = struct.Struct("<Q")
 HEADER_SIZE = _FIELDS.size + 4  # Including the checksum.
 SUFFIX = ".checkpoint"
+SYNC_SIZE = 4 << 20
+"""Bytes after which a checkpoint is synced, so that no commit waits for a longer fsync."""
 
 
 def checkpoint_name(position: int) -> str:
@@ -93,13 +95,16 @@ def write(
     name = checkpoint_name(position)
     try:
         with closing(files.create(name + TEMP_SUFFIX)) as file:
-            size = 0
+            size = synced = 0
             for piece in encode_chunks(position, identity, records):
                 file.write(size, piece)
                 size += len(piece)
+                if size - synced >= SYNC_SIZE:
+                    file.sync()
+                    synced = size
             file.sync()
         files.rename(name + TEMP_SUFFIX, name)
-    except OSError:
+    except BaseException:
         with suppress(OSError):
             files.delete(name + TEMP_SUFFIX)  # On a full disk, it would use up the remaining space.
         raise

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.capture import capture, live_positions
+from minibroker.storage.journal.capture import Capture, LiveRecords
 from minibroker.storage.journal.state import State, apply
 from minibroker.wire.properties import Properties
 
@@ -24,7 +24,7 @@ def captured(world: RestartableBroker) -> State:
     """Return the state that a checkpoint written now would restore."""
     world.broker.sync()
     state = State()
-    for kind, payload in capture(world.broker._model):
+    for kind, payload in Capture(world.broker._model).finish(world.committer.journal.clock):
         apply(state, kind, payload)
     return state
 
@@ -53,9 +53,11 @@ def taken(channel: Channel) -> int:
     return answer.entry.tag
 
 
-def positions(world: RestartableBroker) -> list[int]:
-    log = world.committer.log
-    return list(live_positions(world.broker._model, world.committer.journal, 0, log.end))
+def positions(world: RestartableBroker, base: int = 0, end: int = 1 << 60) -> list[int]:
+    live = LiveRecords(world.broker._model, base, end)
+    for queue in live.queues:
+        live.add_queue(queue)
+    return live.positions(live.finish())
 
 
 # -- topology
@@ -118,7 +120,7 @@ def test_pages_may_have_gaps_and_span_several_records(
         channel.publish("", "q", b"fleeting", Properties(delivery_mode=1))
     for _ in range(2):
         world.broker.sync()
-    records = capture(world.broker._model)
+    records = Capture(world.broker._model).finish(world.committer.journal.clock)
     assert sum(kind == kinds.SIZED_PAGES for kind, _ in records) > 2
     before = durable_state(world.broker)
     world.restart()
@@ -239,17 +241,18 @@ def test_records_of_ready_and_unacked_entries_are_live(world: RestartableBroker)
     assert len(positions(world)) == 2
 
 
-def test_records_stay_live_until_their_settlement_is_on_disk(world: RestartableBroker) -> None:
+@pytest.mark.parametrize("delivered_first", [False, True])
+def test_entry_stays_live_if_it_moves_during_the_search(
+    world: RestartableBroker, delivered_first: bool
+) -> None:
     channel = declared(world)
-    publish(channel, 2000)
+    publish(channel, 2)
     world.broker.sync()
-    before = positions(world)
-    assert len(before) == 2000
-    channel.ack(taken(channel))
-    channel.purge_queue("q")
-    assert positions(world) == before
-    world.broker.sync()
-    assert positions(world) == []
+    tag = taken(channel) if delivered_first else None
+    live = LiveRecords(world.broker._model, 0, 1 << 60)
+    live.add_queue(*live.queues)
+    channel.reject(tag, requeue=True) if tag else taken(channel)
+    assert len(live.positions(live.finish())) == 2
 
 
 def test_records_settled_in_an_uncommitted_transaction_are_live(world: RestartableBroker) -> None:
@@ -269,23 +272,9 @@ def test_live_positions_are_limited_to_the_range_and_sorted(
     world.broker.sync()
     every = positions(world)
     assert every == sorted(every)
-    host, journal = world.broker._model, world.committer.journal
     base, end = every[300], every[1700]
-    assert list(live_positions(host, journal, base, end)) == every[300:1700]
-    assert list(live_positions(host, journal, end, end)) == []
-
-
-def test_live_positions_reflect_the_time_of_the_call(world: RestartableBroker) -> None:
-    channel = declared(world)
-    publish(channel, 2000)
-    world.broker.sync()
-    tag = taken(channel)
-    before = positions(world)
-    later = live_positions(world.broker._model, world.committer.journal, 0, world.committer.log.end)
-    channel.ack(tag)
-    channel.purge_queue("q")
-    publish(channel, 5)
-    assert list(later) == before
+    assert positions(world, base, end) == every[300:1700]
+    assert positions(world, end, end) == []
 
 
 def test_message_in_several_queues_is_listed_once(world: RestartableBroker) -> None:
