@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
     from .settings.parameters import parse_url
     from .support.kombu_version import VERSION, version_info_t
-    from .workers import RpcClient, Worker
+    from .workers import DelayedJob, RpcClient, Worker
 
     version_info: version_info_t
 
@@ -38,6 +38,7 @@ __all__ = [
     "Channel",
     "Connection",
     "Consumer",
+    "DelayedJob",
     "DoNotRetry",
     "Exchange",
     "Message",
@@ -77,6 +78,7 @@ __getattr__ = lazy_getattr(
         "Producer": "messaging",
         "Queue": "entity",
         "RemoteError": "exceptions",
+        "DelayedJob": "workers",
         "RpcClient": "workers",
         "VERSION": "support.kombu_version",
         "Worker": "workers",

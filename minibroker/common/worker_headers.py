@@ -1,6 +1,6 @@
-"""The headers and queue names of a `Worker`'s retries and dead letters.
+"""The headers and queue names of a `Worker`'s retries, dead letters and delayed jobs.
 
-The client writes them, and the broker's message history reads them.
+The client writes them. The broker reads them for its message history, and to list and cancel jobs.
 """
 
 import re
@@ -18,9 +18,22 @@ CRASH_COUNT = "x-crash-count"
 DEAD_SUFFIX, RETRY_INFIX = ".dead", ".retry."
 """These follow the work queue's name in the names of its dead-letter queue and delay queues."""
 
+FEATURES = "minibroker_features"
+"""The server property that lists features, so that `capabilities` can stay as in RabbitMQ."""
+JOB_REQUESTS = "job_requests"
+"""The feature of a server that answers `jobs.list` and `jobs.cancel`."""
+JOB_TIMERS = "job_timers"
+"""The feature of a server whose timer exchanges store due times, up to `MAX_JOB_DELAY`."""
+MAX_JOB_DELAY = 365 * 86_400_000
+"""In milliseconds."""
+
+START, TIMER, DUE = "start", "timer", "due"
+STAGES = {f"{2**n}ms": 2**n for n in range(10)} | {f"{2**n}s": 1000 * 2**n for n in range(25)}
+"""The TTL of each stage of a delay in milliseconds, in ascending order."""
 DELAY_STAGE = re.compile(r"\.delay(?:\.p\d+)?\.(?:\d+m?s|due)$")
+DELAY_TIMER = re.compile(r"\.delay(?:\.p\d+)?\.timer$")
 DELAY_ROUTE = re.compile(r"(?:start|timer)(?:\.\d+m?s)*\.due")
-"""The queue names and the routing key of `RpcClient.send` with a delay."""
+"""The queue names, exchange names and routing key of `RpcClient.send` with a delay."""
 
 
 def is_delay_stage(queue: str, routing_key: str) -> bool:

@@ -89,6 +89,9 @@ class BrokerModel:
         self.inherited_by_fork = False
         """Whether this is a forked child's copy of the parent's broker. Closing is then a no-op."""
 
+        self.stands_in_for_rabbitmq = False
+        """Whether this is a test broker, on which delays and timeouts must work as on RabbitMQ."""
+
         self.vhosts: dict[str, VHost] = {}
         self.users = Users()
         self.limits = Limits()

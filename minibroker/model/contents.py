@@ -19,8 +19,8 @@ class PeekedMessage:
     number: int
     """The number that identifies the message within its queue. In a stream, this is the offset."""
     state: Literal["ready", "unacked", "delayed", "held"]
-    """The message's state. `delayed` means that it awaits a retry, `held` that an exchange delays
-    it or that it is a dead letter that its queue cannot forward yet.
+    """The message's state. `delayed` means that it awaits a retry or is a delayed job, `held` that
+    an exchange delays it or that it is a dead letter that its queue cannot forward yet.
     """
     exchange: str
     routing_key: str
@@ -48,6 +48,8 @@ class PeekedMessage:
     """The queue and route from which the message was first dead-lettered."""
     extra_keys: tuple[str, ...] = ()
     """The additional routing keys from the CC and BCC headers."""
+    due_at: int | None = None
+    """The due time of a delayed job, in milliseconds since the epoch on the broker's wall clock."""
 
 
 @dataclass(slots=True)

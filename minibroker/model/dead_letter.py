@@ -112,6 +112,19 @@ class DeadLetters:
         queue.discarded += len(purged)
         return len(purged)
 
+    def discard_postponed(self, entry: Entry) -> bool:
+        """Delete an entry if it is postponed, and return whether it was."""
+        found = next((each for each in self.postponed if each[0] is entry), None)
+        if found is None:
+            return False
+        self.postponed.remove(found)
+        queue = entry.queue
+        if queue.observer is not None:
+            queue.observer.on_move(entry, queue.original_message(entry), (), False)
+        queue.settle(entry)
+        queue.discarded += 1
+        return True
+
     def _retry_postponed(self, now: int) -> None:
         postponed = self.postponed
         for _ in range(min(len(postponed), self.vhost.work_batch_size)):

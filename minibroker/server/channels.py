@@ -39,6 +39,7 @@ from ..wire.fields import short
 from ..wire.properties import Properties
 from .confirms import Confirms
 from .incomplete import UNCOUNTED_BYTES
+from .job_requests import JobRequests
 from .large_headers import Encode, without_largest_headers
 from .protocol import CLOSING, OPEN, ServerConnection
 from .sasl import LoginRefused
@@ -111,6 +112,7 @@ class MethodConnection(ServerConnection):
         """Message bytes that are still accepted on a full disk. See `directory_output`."""
         self.awaits_receipt = False
         """Whether the output includes a `channel.flow-ok`. See `directory_output`."""
+        self.job_requests = JobRequests(self)
 
     # -- Protocol hooks
 
@@ -554,11 +556,26 @@ def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 
+def _job_request(channel: ServerChannel, method: spec.JobsList | spec.JobsCancel) -> None:
+    connection = channel.connection
+
+    def respond(outcome: list[MethodRecord] | AMQPError) -> None:
+        if isinstance(outcome, AMQPError):
+            connection.handle_error(channel, outcome, *spec.LAYOUTS[type(method)][:2])
+            return
+        for reply in outcome:
+            connection.send(channel.number, reply)
+
+    connection.job_requests.submit(channel.model, method, respond)
+
+
 HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
     spec.BasicCancel: _cancel,
     spec.BasicConsume: _consume,
     spec.BasicGet: _get,
     spec.ChannelClose: _close,
     spec.ChannelFlow: _flow,
+    spec.JobsCancel: _job_request,
+    spec.JobsList: _job_request,
     spec.TxCommit: _tx_commit,
 }

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
+from ..model.contents import Peek
 from ..model.profile import Profile
 from ..model.users import Users
 from ..model.vhost import VHost
@@ -15,6 +16,18 @@ if TYPE_CHECKING:
     from .listener import Server, _Socket
     from .mqtt.clients import VHostClients
     from .sockets import Listener
+
+
+class WaitingJobs(Protocol):
+    """A broker's operations on the jobs that wait for a work queue. They block."""
+
+    def delayed_jobs(self, queue: str, *, vhost: str, count: int, after: str | None) -> Peek:
+        """List a page of a queue's delayed jobs."""
+        ...
+
+    def cancel_job(self, queue: str, message_id: str, *, vhost: str) -> bool:
+        """Remove a waiting job, and return whether that has prevented it from running."""
+        ...
 
 
 class ServedBroker(Protocol):
@@ -29,6 +42,11 @@ class ServedBroker(Protocol):
     """The listeners of all servers. Each server adds and removes its own."""
     _mqtt_clients: dict[str, VHostClients]
     """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
+
+    @property
+    def contents(self) -> WaitingJobs:
+        """The operations on queued messages."""
+        ...
 
     def _attach(
         self, vhost: str, user: str, client_id: str | None, served: AbstractServerConnection

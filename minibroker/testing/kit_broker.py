@@ -164,6 +164,7 @@ class TestBroker(Broker, VHostInspector):
         self.faults = Faults(self)
         """The broker's fault injection interface and fault history."""
         self._model.users = RefusingUsers(self.faults._refuses_login)
+        self._model.stands_in_for_rabbitmq = True
 
     # -- connections
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from minibroker import errors
 from minibroker.model.profile import PROFILES, Profile
 from minibroker.server.amqp.handshake import CAPABILITIES
-from minibroker.wire.amqp.spec import BY_ID, method_name
+from minibroker.wire.amqp.spec import BY_ID, JOBS_CLASS, method_name
 from minibroker.wire.properties import FIELDS
 from table_text import attribute_texts, cell
 
@@ -129,6 +129,7 @@ def _methods() -> dict[str, list[str]]:
     return {
         method_name(*ids): [field.rstrip("_") for field in record._fields]
         for ids, record in BY_ID.items()
+        if ids[0] != JOBS_CLASS
     }
 
 

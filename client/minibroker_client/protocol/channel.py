@@ -77,6 +77,8 @@ class ProtocolChannel(ReleasedMethods):
         """The abandoned `basic.get` that the next one continues, by queue and `no_ack`."""
         self._get_frames: dict[tuple[str, bool], bytes] = {}
         """Encoded `basic.get` requests, by queue and `no_ack`."""
+        self._page_parts: list[bytes] = []
+        """The beginning of a `jobs.list-ok` that exceeds one frame."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = PublishTracker()
         self.confirming = False
@@ -543,6 +545,8 @@ class ProtocolChannel(ReleasedMethods):
                     self.error = error
                 else:
                     self._closed_by_broker(error)
+            case spec.JobsPart():
+                self._page_parts.append(method.data)
             case spec.ChannelCloseOk():
                 self._on_close_ok()
             case _:
@@ -553,6 +557,9 @@ class ProtocolChannel(ReleasedMethods):
         match answer:
             case spec.BasicGetEmpty():
                 return None
+            case spec.JobsListOk():
+                parts, self._page_parts = self._page_parts, []
+                return spec.JobsListOk(b"".join([*parts, answer.data]))
             case spec.ConfirmSelectOk():
                 self.confirming = True
             case spec.BasicCancelOk():

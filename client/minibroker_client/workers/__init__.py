@@ -12,5 +12,6 @@ docs/design/client.md explains the design.
 """
 
 from .blocking import RpcClient, Worker
+from .rpc.waiting_jobs import DelayedJob
 
-__all__ = ["RpcClient", "Worker"]
+__all__ = ["DelayedJob", "RpcClient", "Worker"]

@@ -7,10 +7,11 @@ while handlers and callers block.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from datetime import timedelta
 from functools import partial
+from itertools import chain
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.real_time import new_event_loop
@@ -22,6 +23,7 @@ from . import signals
 from .options import CallOptions, ConnectionOptions, check_names
 from .rpc import client as rpc
 from .rpc.calls import CLOSED
+from .rpc.waiting_jobs import DelayedJob
 from .sessions import Url
 from .worker import BaseWorker
 from .worker_thread import WorkerThread
@@ -252,6 +254,59 @@ class RpcClient:
                 priority=priority, message_id=message_id, compression=compression,
             )
         )  # fmt: skip
+
+    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+        """Remove a job that is delayed, ready in its queue, or waiting for a retry.
+
+        If several jobs have this ID, all waiting ones are removed. The removal is stored before
+        this returns. The time taken grows with the number of ready jobs in the queue.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds. `None` waits
+                indefinitely.
+
+        Returns:
+            `True` if the job was removed and will not run. `False` if no such job was waiting, or
+            if a consumer has a job with this ID.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+            TimeoutError: The timeout expired first. The job may still be removed.
+            ConnectionLost: The call was interrupted. The job may have been removed.
+        """
+        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
+
+    def delayed_jobs(
+        self, queue: str | Queue, *, timeout: float | None = 30
+    ) -> Iterator[DelayedJob]:
+        """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
+
+        The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            timeout: Maximum time to connect and to fetch one page, in seconds. `None` waits
+                indefinitely.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+            TimeoutError: The timeout expired first.
+            ConnectionLost: The client was closed during the call.
+        """
+        pages = rpc.RpcClient._job_pages(queue, timeout)
+
+        def fetch() -> list[DelayedJob]:
+            return self._run(lambda client: client._next_jobs(pages))
+
+        def later_jobs() -> Iterator[DelayedJob]:
+            while pages.has_more:
+                yield from fetch()
+
+        return chain(fetch(), later_jobs())  # the call itself raises, and not the first `next`
 
     def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
         # A lock could be inherited in the locked state. If threads race, one entry is stored and

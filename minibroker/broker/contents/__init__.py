@@ -1,16 +1,17 @@
 """Administrative operations on queued messages: peek, move, copy, requeue and delete.
 
 `peek` lists messages page by page, `move` transfers them, and `targets` determines their
-destinations.
+destinations. `jobs` lists and cancels a worker's jobs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import TypeVar
 
 from ...common.time_slices import run_in_slices
-from ...errors import NotImplementedByBroker
+from ...errors import ConnectionForced, NotImplementedByBroker
 from ...model.broker_model import BrokerModel
 from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.declare import check_name
@@ -18,12 +19,16 @@ from ...model.exchanges import DelayedExchange
 from ...model.flow_control import DISK
 from ...model.queues import Stream
 from ...model.vhost import VHost
+from .jobs.cancelling import cancel_job
+from .jobs.listing import JobPage, Mark
+from .jobs.scanning import Steps
 from .move import Move
 from .peek import PageReader, delayed_messages, find_message, parse_mark, queue_messages
 from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
 
+T = TypeVar("T")
 DEFAULT_PAGE_SIZE = 50
 """The default number of messages per page."""
 
@@ -261,7 +266,77 @@ class Contents:
         """
         return self._move(vhost, queue, None, numbers, None)
 
+    def delayed_jobs(
+        self,
+        queue: str,
+        *,
+        vhost: str = "/",
+        count: int = DEFAULT_PAGE_SIZE,
+        after: str | None = None,
+    ) -> Peek:
+        """List the jobs that `RpcClient.send` has delayed for a queue, earliest due time first.
+
+        Args:
+            queue: The work queue, which need not exist.
+            vhost: The queue's virtual host.
+            count: Maximum number of jobs to return.
+            after: The `next` value of the previous page.
+
+        Returns:
+            A page whose `messages` have `due_in` and `due_at`.
+
+        Raises:
+            ValueError: `count` or `after` is invalid.
+        """
+        host = self._vhost(vhost)
+        _check_page(count, None)
+        return self._run_steps(host, JobPage(host, Mark.parse(host, after), count).read(queue))
+
+    def cancel_job(self, queue: str, message_id: str, *, vhost: str = "/") -> bool:
+        """Remove every copy of a job that is delayed, ready or waiting for a worker's retry.
+
+        The removal is stored before this returns.
+
+        Args:
+            queue: The work queue, which need not exist.
+            message_id: The job's message ID.
+            vhost: The queue's virtual host.
+
+        Returns:
+            `True` if the job was removed and will not run. `False` if it was not waiting, or if a
+            consumer has a copy.
+
+        Raises:
+            InternalError: The data directory cannot be written.
+        """
+        host = self._vhost(vhost)
+        removed, may_run = self._run_steps(host, cancel_job(host, queue, message_id))
+        if removed and host.journal is not None:
+            host.journal.committer.wait()
+        return removed > 0 and not may_run
+
     # -- Shared helpers
+
+    def _run_steps(self, host: VHost, steps: Steps[T]) -> T:
+        """Run a generator in time slices under the broker lock, and return its result."""
+        results: list[T] = []
+
+        def step() -> bool:
+            self._ensure_open()
+            if self._model.vhosts.get(host.name) is not host:
+                raise ConnectionForced(f"vhost '{host.name}' was deleted")
+            try:
+                next(steps)
+            except StopIteration as end:
+                results.append(end.value)
+            return not results
+
+        try:
+            run_in_slices(host.lock, step, self._between_slices)
+        finally:
+            with host.lock:
+                steps.close()
+        return results[0]
 
     def _target(
         self, vhost: str, source: str, to: str | None, exchange: str | None, routing_key: str | None

@@ -8,14 +8,14 @@ the two locations.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import islice
 
 from ...model.contents import Moved
 from ...model.flow_control import MEMORY
 from ...model.journal import has_space_to_copy
-from ...model.queues import BaseQueue, Stream
-from ...model.queues.browsing import BEGINNING, BrowsedEntry, Cursor, browse, find
+from ...model.queues import BaseQueue
+from ...model.queues.browsing import BEGINNING, BrowsedEntry, browse_up_to, find, last_number
 from ...model.vhost import VHost
 from .targets import NOT_SELECTED, MoveTarget
 
@@ -51,7 +51,7 @@ class Move:
         self.keep_source = keep_source
         self.moved = Moved()
         self._since = BEGINNING
-        self._last = queue.offsets.next - 1 if isinstance(queue, Stream) else queue.seq
+        self._last = last_number(queue)
 
     def step(self) -> bool:
         """Process the next few messages, and return whether more remain. Requires the
@@ -74,24 +74,10 @@ class Move:
 
     def _next_batch(self) -> list[BrowsedEntry]:
         """Return the next entries in order. All of them are loaded before the queue is changed."""
-        found = list(islice(self._original_entries(), BATCH_SIZE))
+        found = list(islice(browse_up_to(self.queue, self._since, self._last), BATCH_SIZE))
         if found:
             self._since = found[-1].cursor.successor
         return found
-
-    def _original_entries(self) -> Iterator[BrowsedEntry]:
-        """Yield the entries that were in the queue when the operation began.
-
-        Numbers only increase, so newer entries are at the end of each rank and can be skipped.
-        """
-        since: Cursor | None = self._since
-        while since is not None:
-            begin, since = since, None
-            for seen in browse(self.queue, begin, BATCH_SIZE):
-                if seen.cursor.number > self._last:
-                    since = Cursor(seen.cursor.rank + 1, 0)
-                    break
-                yield seen
 
     def _send_next_selected(self, numbers: deque[int]) -> bool:
         """Process a single selected message, because finding one in the middle of a long queue is

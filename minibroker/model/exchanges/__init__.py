@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ...common.worker_headers import DELAY_TIMER
 from ...errors import PreconditionFailed
 from ..profile import Profile, with_profile_hint
 from .consistent_hash import ConsistentHashExchange
@@ -13,6 +14,7 @@ from .direct import DefaultExchange, DirectExchange
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 from .fanout import FanoutExchange
 from .headers import HeadersExchange
+from .job_timer import JobTimer
 from .picking import LocalRandomExchange, ModulusHashExchange, PickingExchange
 from .topic import TopicExchange
 
@@ -78,7 +80,8 @@ def _create_delayed(declaration: ExchangeDeclaration, vhost: VHost) -> DelayedEx
     # left.
     if inner not in TYPES or inner == DelayedExchange.type:
         raise PreconditionFailed(f"unknown exchange type '{inner}'")
-    return DelayedExchange(declaration, vhost, TYPES[inner](declaration, vhost))
+    kind = JobTimer if DELAY_TIMER.search(declaration.name) else DelayedExchange
+    return kind(declaration, vhost, TYPES[inner](declaration, vhost))
 
 
 TYPES: dict[str, Callable[[ExchangeDeclaration, VHost], Exchange]] = {

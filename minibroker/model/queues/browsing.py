@@ -83,6 +83,26 @@ def browse(
         yield from _browse_withheld(queue, start, 0 if unacked is None else limit)
 
 
+def last_number(queue: BaseQueue) -> int:
+    """Return the sequence number or stream offset of a queue's most recent entry."""
+    return queue.offsets.next - 1 if isinstance(queue, Stream) else queue.seq
+
+
+def browse_up_to(queue: BaseQueue, start: Cursor, last: int) -> Iterator[BrowsedEntry]:
+    """Lazily yield the ready and held entries from a cursor on, except those newer than `last`.
+
+    Numbers only increase, so newer entries are at the end of each rank and can be skipped.
+    """
+    since: Cursor | None = start
+    while since is not None:
+        begin, since = since, None
+        for seen in browse(queue, begin, 0):
+            if seen.cursor.number > last:
+                since = Cursor(seen.cursor.rank + 1, 0)
+                break
+            yield seen
+
+
 def _browse_withheld(queue: QuorumQueue, start: Cursor, max_delayed: int) -> Iterator[BrowsedEntry]:
     if max_delayed and start.rank <= DELAYED:
         begin = start.number if start.rank == DELAYED else 0

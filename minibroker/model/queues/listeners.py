@@ -30,6 +30,16 @@ def combine_listeners(
     return _ListenerPair(first, second)
 
 
+def without_listener(
+    listener: QueueListener | None, removed: QueueListener
+) -> QueueListener | None:
+    """Undo `combine_listeners(removed, ...)`, even if more listeners were added afterwards."""
+    if isinstance(listener, _ListenerPair):
+        first = without_listener(listener.first, removed)
+        return combine_listeners(first, without_listener(listener.second, removed))
+    return None if listener is removed else listener
+
+
 @dataclass(slots=True, eq=False)
 class _ListenerPair:
     first: QueueListener

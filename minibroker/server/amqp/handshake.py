@@ -11,7 +11,9 @@ import platform
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ...common.worker_headers import FEATURES
 from ...errors import NotAllowed
+from ...model.jobs import job_features
 from ...model.profile import Profile, profile_hint, with_profile_hint
 from ...version import __version__
 from ...wire.amqp import spec, version_0_8
@@ -69,7 +71,8 @@ def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
     """
     profile = connection.broker.profile
     if header in HEADERS:
-        _start(connection, (0, 9), server_properties(profile))
+        features = job_features(connection.broker._model)
+        _start(connection, (0, 9), {**server_properties(profile), FEATURES: features})
         return
     if header in HEADERS_0_8 and profile.amqp_0_8:
         connection.speaks_0_8, connection.method_frame = True, version_0_8.method_frame

@@ -1,7 +1,8 @@
 """One record type for each AMQP 0-9-1 method that RabbitMQ supports, and their codec.
 
 Source: AMQP 0-9-1 sections 1.6 to 1.8, and RabbitMQ's extensions: class confirm, basic.nack,
-exchange.bind and unbind, and connection.blocked, unblocked and update-secret.
+exchange.bind and unbind, and connection.blocked, unblocked and update-secret. Class jobs is
+MiniBroker's own: docs/reference/native-protocol.md.
 """
 
 from __future__ import annotations
@@ -491,3 +492,36 @@ class ConfirmSelect(NamedTuple):
 @_method(85, 11, "")
 class ConfirmSelectOk(NamedTuple):
     pass
+
+
+# MiniBroker's extension, which a server announces in its properties.
+
+JOBS_CLASS = 0xF000
+
+
+@_method(JOBS_CLASS, 10, "shortstr short longstr")
+class JobsList(NamedTuple):
+    queue: str = ""
+    limit: int = 0
+    after: bytes = b""
+
+
+@_method(JOBS_CLASS, 11, "longstr")
+class JobsListOk(NamedTuple):
+    data: bytes = b""
+
+
+@_method(JOBS_CLASS, 12, "longstr")
+class JobsPart(NamedTuple):
+    data: bytes = b""
+
+
+@_method(JOBS_CLASS, 20, "shortstr shortstr")
+class JobsCancel(NamedTuple):
+    queue: str = ""
+    message_id: str = ""
+
+
+@_method(JOBS_CLASS, 21, "bit")
+class JobsCancelOk(NamedTuple):
+    cancelled: bool = False

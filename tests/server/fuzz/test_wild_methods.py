@@ -19,6 +19,7 @@ from ...support.raw_client import Received
 from ..pair import Client, publish_frames
 from .test_mutated_sessions import CLOSES, INPUTS, SEED
 from .wild import (
+    AMQP_METHODS,
     ARGUMENTS,
     EXCHANGES,
     KEYS,
@@ -212,7 +213,7 @@ def _records(record: type[MethodRecord]) -> st.SearchStrategy[MethodRecord]:
     return st.builds(record, *(DOMAINS[word] for word in fields))
 
 
-METHODS = st.sampled_from(list(LAYOUTS)).flatmap(_records)
+METHODS = st.sampled_from(AMQP_METHODS).flatmap(_records)
 STEPS = st.lists(
     st.tuples(st.sampled_from([1, 1, 1, 2, 0, 65535]), METHODS) | st.tuples(st.just(1), SHORTS),
     max_size=12,

@@ -88,7 +88,7 @@ def wild_field(frame: bytes, source: random.Random) -> bytes:
 def wild_method(source: random.Random) -> MethodRecord:
     """Return a random method whose fields are usually plausible and sometimes arbitrary."""
     rare = source.random() < 0.01
-    record = source.choice(list(LAYOUTS) if rare else _CLIENT_METHODS)
+    record = source.choice(AMQP_METHODS if rare else _CLIENT_METHODS)
     fields: tuple[str, ...] = record._fields  # type: ignore[attr-defined]  # a NamedTuple
     domains = [word for word, reserved in LAYOUTS[record][2]._fields if not reserved]
     values = []
@@ -139,6 +139,8 @@ _USUAL: dict[Any, tuple[Any, ...]] = {
     ),
 }
 """Typical values, by field name or by method and field name."""
+AMQP_METHODS = [each for each, ids in LAYOUTS.items() if ids[0] != spec.JOBS_CLASS]
+"""All methods but the job requests, whose replies come from a thread at no fixed time."""
 _CLIENT_METHODS: list[type[MethodRecord]] = [
     spec.AccessRequest, spec.BasicAck, spec.BasicCancel, spec.BasicConsume, spec.BasicGet,
     spec.BasicNack, spec.BasicQos, spec.BasicRecover, spec.BasicRecoverAsync, spec.BasicReject,

@@ -42,7 +42,7 @@ def in_order(value: Any) -> Any:
 EQUAL = tables(st.booleans(), st.text(max_size=8)).map(in_order)
 """Tables that both codecs encode identically. pamqp uses different widths for numbers."""
 TABLES = tables(SIMPLE)
-KNOWN = [record for record, ids in LAYOUTS.items() if ids[0] != 30]
+KNOWN = [record for record, ids in LAYOUTS.items() if ids[0] not in {30, spec.JOBS_CLASS}]
 """The methods that pamqp supports: all except the `access` class."""
 WITH_TABLES = [record for record in KNOWN if ("table", False) in LAYOUTS[record][2]._fields]
 NAMED = {"exchange", "queue", "destination", "source", "virtual_host", "routing_key"}

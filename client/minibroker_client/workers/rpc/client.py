@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Self, TypeVar, Unpack, overload
@@ -23,7 +23,9 @@ from ..outcomes import application_headers
 from ..sessions import Sessions, Url
 from ..signals import running_workers
 from .calls import Call, Calls
+from .requests import Requests
 from .sending import Outgoing, Sender
+from .waiting_jobs import DelayedJob, JobPages, cancel_job
 
 T = TypeVar("T")
 
@@ -34,6 +36,8 @@ class _LoopState:
 
     calls: Calls | None = None
     sender: Sender | None = None
+    jobs: Requests | None = None
+    """For listing and cancelling. A server does not read from a blocked sender's connection."""
 
 
 class RpcClient:
@@ -171,9 +175,7 @@ class RpcClient:
             ConnectionLost: The client was closed before the confirm arrived.
         """
         _check_timeout(timeout)
-        name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
-        if not name or not isinstance(name, str):
-            raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
+        name, definition = _name_of(queue), queue if isinstance(queue, Queue) else None
         options = _publish_options(
             body, application_headers(headers), serializer, compression, priority
         )
@@ -186,6 +188,79 @@ class RpcClient:
             state.sender = Sender(self._sessions())
         await state.sender.send(outgoing, timeout)
         return message_id
+
+    async def cancel(
+        self,
+        queue: str | Queue,
+        message_id: str,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> bool:
+        """Remove a job that is delayed, ready in its queue, or waiting for a retry.
+
+        If several jobs have this ID, all waiting ones are removed. The removal is stored before
+        this returns. The time taken grows with the number of ready jobs in the queue.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds. `None` waits
+                indefinitely.
+
+        Returns:
+            `True` if the job was removed and will not run. `False` if no such job was waiting, or
+            if a consumer has a job with this ID.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+            TimeoutError: The timeout expired first. The job may still be removed.
+            ConnectionLost: The call was interrupted. The job may have been removed.
+        """
+        _check_timeout(timeout)
+        if not message_id or not isinstance(message_id, str):
+            raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
+        return await cancel_job(self._job_requests(), _name_of(queue), message_id, timeout)
+
+    async def delayed_jobs(
+        self,
+        queue: str | Queue,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> AsyncIterator[DelayedJob]:
+        """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
+
+        The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            timeout: Maximum time to connect and to fetch one page, in seconds. `None` waits
+                indefinitely.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+            TimeoutError: The timeout expired first.
+            ConnectionLost: The client was closed during the call.
+        """
+        pages = self._job_pages(queue, timeout)
+        while pages.has_more:
+            for job in await self._next_jobs(pages):
+                yield job
+
+    @staticmethod
+    def _job_pages(queue: str | Queue, timeout: float | None) -> JobPages:
+        _check_timeout(timeout)
+        return JobPages(_name_of(queue), timeout)
+
+    async def _next_jobs(self, pages: JobPages) -> list[DelayedJob]:
+        return await pages.fetch(self._job_requests())
+
+    def _job_requests(self) -> Requests:
+        state = self._state()
+        if state.jobs is None or state.jobs.closed.is_set():
+            state.jobs = Requests(self._sessions())
+        return state.jobs
 
     def _sessions(self) -> Sessions:
         sessions = Sessions(self.url, self._options)
@@ -207,7 +282,8 @@ class RpcClient:
         The client reconnects if it is used again.
         """
         state = self._by_loop.pop(asyncio.get_running_loop(), _LoopState())
-        await asyncio.gather(*(part.close() for part in (state.calls, state.sender) if part))
+        parts = state.calls, state.sender, state.jobs
+        await asyncio.gather(*(part.close() for part in parts if part))
 
     async def __aenter__(self) -> Self:
         return self
@@ -242,6 +318,13 @@ def _publish_options(
         "headers": headers, "serializer": serializer, "compression": compression,
         "priority": int(priority),
     }  # fmt: skip
+
+
+def _name_of(queue: str | Queue) -> str:
+    name = queue.name if isinstance(queue, Queue) else queue
+    if not name or not isinstance(name, str):
+        raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
+    return name
 
 
 def _check_timeout(timeout: float | None) -> None:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from ...exceptions import ConnectionLost
-from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ...queue import Queue
 from ..dialects.declarations import declare_work_queue
 from ..sessions import Session, Sessions, memory_broker_name
-from .calls import CLOSED
+from .requests import Requests
 
 
 @dataclass(slots=True, eq=False)
@@ -27,41 +24,20 @@ class Outgoing:
     options: dict[str, Any]
 
 
-class Sender:
+class Sender(Requests):
     """The pending sends of a client. It disconnects when it is closed or its event loop ends."""
 
+    timeout_reason = "the broker is unresponsive or blocks publishers"
+
     def __init__(self, sessions: Sessions) -> None:
-        self._sessions = sessions
+        super().__init__(sessions)
         self._declared: dict[str, tuple[Session, Queue | None]] = {}
         """The latest declaration of each queue."""
-        self._pending: set[asyncio.Task[None]] = set()
-        self.closed = asyncio.Event()
-        self._task = asyncio.create_task(self._clean_up_when_closed())
 
     async def send(self, outgoing: Outgoing, seconds: float | None) -> None:
         """Publish a message, again after each connection error, for at most `seconds`."""
-        reason = "the broker is unresponsive or blocks publishers"
-
-        def on_error(error: BaseException, _delay: float) -> None:
-            nonlocal reason
-            reason = str(error) or reason
-
-        attempt = partial(self._attempt, outgoing)
-        task = asyncio.create_task(self._sessions.retry(attempt, TEMPORARY_ERRORS, on_error))
-        self._pending.add(task)
-        task.add_done_callback(self._pending.discard)
-        try:
-            done, _ = await asyncio.wait([task], timeout=seconds)
-        finally:
-            task.cancel()
-        if not done:
-            raise TimeoutError(
-                f"the message for queue {outgoing.queue!r} was not confirmed within {seconds:g} "
-                f"seconds: {reason}"
-            )
-        if task.cancelled():
-            raise ConnectionLost(CLOSED)
-        task.result()
+        failure = f"the message for queue {outgoing.queue!r} was not confirmed"
+        await self.perform(partial(self._attempt, outgoing), seconds, failure)
 
     async def _attempt(self, outgoing: Outgoing, session: Session) -> None:
         queue, url = outgoing.queue, session.connection._urls[0]
@@ -85,18 +61,3 @@ class Sender:
         if outgoing.definition is not None and not is_current:
             await declare()
         await session.dialect.publish_or_declare(queue, publish, declare)
-
-    async def _clean_up_when_closed(self) -> None:
-        try:
-            await self.closed.wait()
-        finally:
-            self.closed.set()
-            for task in self._pending:
-                task.cancel()
-            await asyncio.gather(*self._pending, return_exceptions=True)
-            await self._sessions.close()
-
-    async def close(self) -> None:
-        """Fail the pending sends, and wait until the connection is closed."""
-        self.closed.set()
-        await asyncio.wait([self._task])

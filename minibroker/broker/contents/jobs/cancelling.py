@@ -1,0 +1,109 @@
+"""Removes every waiting copy of a job, while other clients keep using its queues.
+
+Unless a consumer receives it, a job only moves forward: from the timer exchange through its stages,
+or from a retry queue, into the work queue. A search in that order therefore cannot miss it. A
+consumer can put the job back behind the search, by requeuing or retrying it. So the search also
+watches the deliveries, and is conclusive only if no consumer had the job in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+
+from ....model.exchanges import DelayedExchange
+from ....model.queues import BaseQueue, Entry, Stream
+from ....model.queues.listeners import QueueListener, combine_listeners, without_listener
+from ....model.vhost import VHost
+from ....wire.amqp.encoded_properties import for_reading
+from ..move import Move
+from .scanning import Steps, batches, find_places, queued_entries, staged_entries
+
+
+def cancel_job(vhost: VHost, queue: str, message_id: str) -> Steps[tuple[int, bool]]:
+    """Remove a job's waiting copies. Return their number, and whether a copy may still run."""
+    removed = 0
+    holders = yield from _find_holders(vhost, queue)
+    while True:
+        search = _Search(vhost, queue, message_id)
+        yield from search.run(holders)
+        removed += search.removed
+        # The job may have moved into a new queue, or its consumer may have requeued it in time.
+        searched, holders = holders, (yield from _find_holders(vhost, queue))
+        if holders == searched and not (search.removed and search.may_run):
+            return removed, search.may_run
+
+
+def _find_holders(vhost: VHost, queue: str) -> Steps[list[DelayedExchange | BaseQueue]]:
+    holders = [place.holder for place in (yield from find_places(vhost, queue))]
+    return [*holders, vhost.queues[queue]] if queue in vhost.queues else holders
+
+
+class _Search(QueueListener):
+    """One pass over the places where a job can be."""
+
+    def __init__(self, vhost: VHost, work_queue: str, message_id: str) -> None:
+        self.removed = 0
+        self.may_run = False
+        """Whether a consumer had a copy during the search, or a stream stores one."""
+        self._vhost, self._work_queue, self._message_id = vhost, work_queue, message_id
+        self._encoded_id = message_id.encode(errors="surrogatepass")
+
+    def run(self, holders: list[DelayedExchange | BaseQueue]) -> Steps[None]:
+        queues = {each for each in holders if isinstance(each, BaseQueue)}
+        with ExitStack() as stack:
+            for queue in queues:
+                stack.enter_context(self._watching(queue))
+            for batch in batches(list(self._vhost.unacked_entries()), 200):
+                self.may_run |= any(self._matches(each) for each in batch if each.queue in queues)
+                yield
+            for holder in holders:
+                if isinstance(holder, DelayedExchange):
+                    for count in holder.discard_by_id(self._message_id):
+                        self.removed += count
+                        yield
+                elif holder.name == self._work_queue:
+                    yield from self._remove_from(queued_entries(holder))
+                else:
+                    yield from self._remove_from(staged_entries(holder))
+                yield
+
+    @contextmanager
+    def _watching(self, queue: BaseQueue) -> Iterator[None]:
+        queue.listener = combine_listeners(self, queue.listener)
+        try:
+            yield
+        finally:
+            queue.listener = without_listener(queue.listener, self)
+
+    def on_deliver(self, entry: Entry) -> None:
+        self.may_run |= self._matches(entry)
+
+    def on_enqueue(self, entry: Entry) -> None:
+        """Ignore a new entry: it is either sent after the search began, or ahead of the search."""
+
+    def on_remove(self, entry: Entry) -> None:
+        """Ignore an entry that has left its queue."""
+
+    def _matches(self, entry: Entry) -> bool:
+        properties = entry.message.properties
+        if properties.encoded and self._encoded_id not in properties.encoded:
+            return False  # avoids decoding
+        return for_reading(properties).message_id == self._message_id
+
+    def _remove_from(self, entries: Iterable[Sequence[Entry]]) -> Steps[None]:
+        for batch in entries:
+            for entry in filter(self._matches, batch):
+                self._remove(entry)
+            yield
+
+    def _remove(self, entry: Entry) -> None:
+        queue = entry.queue
+        if isinstance(queue, Stream):
+            self.may_run = True
+        elif self._vhost.dead_letters.discard_postponed(entry):
+            self.removed += 1
+        else:
+            deletion = Move(self._vhost, queue, None, [entry.seq])
+            deletion.step()
+            self.removed += deletion.moved.count
