@@ -12,9 +12,9 @@ from minibroker import Broker, ManualClock
 from minibroker_client import Connection, Queue, RpcClient, Worker
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
-from ...support.waiting import TIMEOUT
+from ...support.waiting import TIMEOUT, wait_until
 from ..backends.namespaces import KINDS, url_of
-from .flavours import take_all
+from .flavours import fail, take_all
 
 PROFILES = ["rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2", "rabbitmq-4.3"]
 MILLISECOND = timedelta(milliseconds=1)
@@ -104,6 +104,46 @@ def test_delay_elapses_while_a_data_directory_is_closed(tmp_path, profile, days,
         clock.advance("61m")
         (job,) = take_all(broker, "jobs")
     assert (job.payload, job.headers["tenant"]) == (1, "a")
+
+
+@pytest.mark.parametrize("scheme", ["minibroker", "amqp"])
+def test_delay_elapses_while_the_server_of_a_data_directory_is_down(tmp_path, scheme):
+    with Broker(data=tmp_path) as broker:
+        url = broker.listen("127.0.0.1").url.replace("amqp", scheme)
+        with RpcClient(url) as rpc:
+            rpc.send("jobs", 1, delay=timedelta(days=365))
+    clock = ManualClock(time.time_ns() // 1_000_000)
+    clock.advance(timedelta(days=365, minutes=1))
+    with Broker(data=tmp_path, clock=clock) as broker:
+        clock.advance(MILLISECOND)
+        assert bodies(broker) == [1]
+
+
+def test_retry_delay_elapses_while_a_data_directory_is_closed(tmp_path):
+    with Broker(data=tmp_path) as broker, RpcClient(broker) as rpc:
+        worker = Worker(broker)
+        worker.handler("jobs", retries=1, backoff=3600)(fail)
+        with worker:
+            rpc.send("jobs", 1)
+            wait_until(lambda: broker.contents.peek("jobs.retry.3600s").messages)
+    clock = ManualClock(time.time_ns() // 1_000_000)
+    clock.advance("61m")
+    with Broker(data=tmp_path, clock=clock) as broker:
+        clock.advance(MILLISECOND)
+        assert bodies(broker) == [1]
+
+
+def test_user_who_may_use_only_the_stages_can_still_delay(tmp_path, caplog):
+    with Broker(data=tmp_path, clock=ManualClock()) as broker:
+        broker.add_user("ann", password="secret")
+        broker.set_permissions("ann", configure=r"^jobs(\.delay\.(start|\d+m?s|due))?$")
+        url = broker.listen("127.0.0.1").url.replace("guest:guest@", "")
+        url = url.replace("//", "//ann:secret@")
+        with RpcClient(url) as rpc:
+            rpc.send("jobs", 1, delay=3)
+        broker.clock.advance(3)
+        assert bodies(url) == [1]
+    assert "downtime can add to the delays for queue 'jobs'" in caplog.text
 
 
 @pytest.mark.parametrize("query", ["", pytest.param("?shared=true", marks=pytest.mark.integration)])

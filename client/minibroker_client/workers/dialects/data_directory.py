@@ -7,16 +7,21 @@ from collections.abc import Iterable
 from ...settings.parameters import Parameters
 from .rabbitmq import Dialect
 
+OLDER_MAX_TIMER_DELAY = 49 * 86_400_000
+
 
 class DirectoryDialect(Dialect):
     """A broker that runs only while its application does, and has no default consumer timeout."""
 
     has_consumer_timeout = False
-    _uses_delayed_exchange = True
 
     def was_outage(self) -> bool:
         """Return whether the broker has ended, which is the only cause without heartbeats."""
         return not self._session.connection._urls[0].heartbeat or super().was_outage()
+
+    def _max_timer_delay(self) -> int:
+        """Allow for an older broker process, which has timers but does not announce them."""
+        return super()._max_timer_delay() or OLDER_MAX_TIMER_DELAY
 
 
 def is_data_directory(urls: Iterable[Parameters]) -> bool:

@@ -12,9 +12,9 @@ The last queue has a TTL of 0. It restores the routing key, and holds the messag
 queue is full or missing. Short stages come first, so that broker downtime is most likely to fall
 into the last stage, where it does not add to the delay.
 
-A data directory is closed whenever its application is not running. There, the route starts at the
-delayed message exchange `orders.delay.timer`, which stores the due time. Stages cover only the part
-of a delay that exceeds that exchange's maximum.
+If MiniBroker has a data directory, the route starts at the delayed message exchange
+`orders.delay.timer` instead. It stores the due time, so the delay also elapses during downtime.
+With an older broker, stages cover the part of a delay that exceeds that exchange's maximum.
 """
 
 from __future__ import annotations
@@ -24,19 +24,17 @@ from datetime import timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.worker_headers import DUE, MAX_JOB_DELAY, STAGES, START, TIMER
+
 from ...aio.async_channel import Channel
 from ...exceptions import AccessRefused
+from ..common import logger
 from .declarations import DELAY_QUEUE
 
 if TYPE_CHECKING:
     from ..sessions import Session
 
-MAX_DELAY = timedelta(days=365)
-MAX_TIMER_DELAY = 49 * 86_400_000
-"""In milliseconds. A delayed message exchange accepts slightly more."""
-START, TIMER, DUE = "start", "timer", "due"
-STAGES = {f"{2**n}ms": 2**n for n in range(10)} | {f"{2**n}s": 1000 * 2**n for n in range(25)}
-"""The TTL of each stage in milliseconds, in ascending order."""
+MAX_DELAY = timedelta(milliseconds=MAX_JOB_DELAY)
 
 
 def parse_delay(delay: float | timedelta | None) -> int:
@@ -66,16 +64,27 @@ def stages_of(delay: int) -> list[str]:
 class DelayStages:
     """The delay queues of one work queue, which are declared as messages require them."""
 
-    def __init__(self, session: Session, queue: str, has_timer: bool) -> None:
-        self._session, self._queue, self._has_timer = session, queue, has_timer
+    def __init__(self, session: Session, queue: str, max_timer_delay: int) -> None:
+        self._session, self._queue, self._max_timer_delay = session, queue, max_timer_delay
         self._declared: set[str] = set()
 
     async def send(self, delay: int, body: Any, options: dict[str, Any]) -> None:
         """Publish a message that reaches the work queue after `delay` milliseconds."""
+        if not self._max_timer_delay:
+            await self._send(delay, 0, body, options)
+            return
+        try:
+            await self._send(delay, min(delay, self._max_timer_delay), body, options)
+        except AccessRefused as error:  # the user's permissions may list only the stages
+            await self._send(delay, 0, body, options)
+            self._max_timer_delay = 0
+            logger.warning("downtime can add to the delays for queue %r: %s", self._queue, error)
+
+    async def _send(self, delay: int, held: int, body: Any, options: dict[str, Any]) -> None:
+        """Publish a message that spends the first `held` milliseconds in the timer exchange."""
         # A quorum queue expires only its next message, which depends on the priorities in it.
         priority = options["priority"]
         prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
-        held = min(delay, MAX_TIMER_DELAY) if self._has_timer else 0
         if held:
             # The exchange would return a mandatory message, because it routes it only later.
             headers = {**(options["headers"] or {}), "x-delay": held}

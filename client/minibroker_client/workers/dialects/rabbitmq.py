@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from minibroker.common.worker_headers import JOB_TIMERS, MAX_JOB_DELAY
+
 from ...aio.shells.local import LocalShell
 from ...aio.shells.sockets import SocketShell
 from ...exceptions import (
@@ -20,6 +22,7 @@ from ...support.reply_texts import is_queue_unavailable
 from ..common import RETRY_INTERVAL
 from .declarations import DELIVERY_LIMIT, QUEUE_TYPE, ensure_queue
 from .delay_stages import DelayStages
+from .job_requests import announced_features
 from .reply_texts import current_setting, is_shutdown
 
 if TYPE_CHECKING:
@@ -44,7 +47,6 @@ class Dialect:
     publish_timeout: float | None = RETRY_INTERVAL
     """The limit for a publish that a job can do without, in case the broker blocks it."""
     _missing_queue_errors: tuple[type[Exception], ...] = MessageReturned, NotFound
-    _uses_delayed_exchange = False
 
     def __init__(self, session: Session) -> None:
         self._session, self._shell = session, session.connection._shell
@@ -163,9 +165,13 @@ class Dialect:
         else:
             await declare()
             stages = self._stages[queue] = DelayStages(
-                self._session, queue, self._uses_delayed_exchange
+                self._session, queue, self._max_timer_delay()
             )
         await stages.send(outgoing.delay, outgoing.body, outgoing.options)
+
+    def _max_timer_delay(self) -> int:
+        """Return the milliseconds for which a timer exchange can hold a job, or 0 without one."""
+        return MAX_JOB_DELAY if JOB_TIMERS in announced_features(self._session) else 0
 
     # -- Calls
 
