@@ -42,7 +42,9 @@ GROUPS = {
         "status", "queues", "exchanges", "bindings", "connections", "channels", "consumers",
         "vhosts", "users", "permissions", "policies",
     ),
-    "work with messages": ("tail", "peek", "get", "publish", "move", "copy", "requeue", "purge"),
+    "work with messages": (
+        "tail", "peek", "get", "publish", "move", "copy", "requeue", "purge", "delayed", "cancel",
+    ),
     "manage a broker": ("declare", "delete", "close", "definitions", "backup", "log"),
     "other tools": ("bridge", "record", "replay", "differential", "completion"),
 }  # fmt: skip

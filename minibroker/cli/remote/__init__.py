@@ -1,8 +1,9 @@
 """Commands that manage a running MiniBroker or RabbitMQ, or a data directory, through the HTTP API.
 
 `arguments` defines the command-line arguments and `api` is the HTTP client, which reaches a data
-directory through `directory`. `lists`, `objects`, `messages` and `tail` implement the commands, and
-`text` formats their output. `backend` stands in for the API on Redis, SQS and the other backends.
+directory through `directory`. `lists`, `objects`, `messages`, `jobs` and `tail` implement the
+commands, and `text` formats their output. `backend` stands in for the API on Redis, SQS and the
+other backends.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ COMMANDS = {
     "copy": "copy messages to another queue or to an exchange (also works for streams)",
     "requeue": "return dead-lettered messages to their original queue",
     "purge": "delete all ready messages from a queue",
+    "delayed": "list the jobs that were sent to a queue with a delay, and their due times",
+    "cancel": "remove a delayed or waiting job by its message ID",
     "declare": "create or update a queue, exchange, binding, vhost, user, permissions or policy",
     "delete": "delete a queue, exchange or other object, or individual messages",
     "close": "close client connections",

@@ -23,6 +23,7 @@ from .api import (
     is_backend_url,
 )
 from .completion import SHELLS, add_name, run_completion
+from .jobs import run_cancel, run_delayed
 from .lists import LISTS, run_list, run_status
 from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_transfer
 from .objects import OBJECTS, run_close, run_declare, run_delete
@@ -244,6 +245,18 @@ def _add_selection(parser: ArgumentParser) -> None:
     )
 
 
+def _delayed(parser: ArgumentParser) -> None:
+    _queue(parser)
+    parser.add_argument(
+        "--count", type=int, default=20, metavar="N", help="number of jobs (default: 20)"
+    )
+
+
+def _cancel(parser: ArgumentParser) -> None:
+    _queue(parser)
+    parser.add_argument("message_id", metavar="ID", help="the message ID, as shown by `delayed`")
+
+
 def _close(parser: ArgumentParser) -> None:
     about = "the connection name, the client's HOST:PORT, or the client-provided connection name"
     add_name(parser, "connections", "name", help=about)
@@ -264,6 +277,8 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
     "copy": (run_transfer, _move),
     "requeue": (run_transfer, _requeue),
     "purge": (run_purge, _queue),
+    "delayed": (run_delayed, _delayed),
+    "cancel": (run_cancel, _cancel),
     "close": (run_close, _close),
 }
 """For each command, its implementation and the function that adds its arguments."""

@@ -118,6 +118,8 @@ def run_list(api: Api, options: Namespace) -> None:
         columns = {"vhost": "vhost", **columns}
     if any(each.get("messages_dlx") for each in found):
         columns = {**columns, "held dead letters": _count("messages_dlx")}
+    if any(each.get("delayed_jobs") for each in found):
+        columns = {**columns, "delayed": _count("delayed_jobs")}
     rows = [[_value(each, field) for field in columns.values()] for each in found]
     print(*table(list(columns), rows, terminal_width()), sep="\n")
     print_warnings(each.get("minibroker_warning") for each in found)

@@ -1,4 +1,4 @@
-"""Endpoints to publish, get, search, resend, move and delete messages, and to explain routing.
+"""Endpoints to publish, get, search, resend, move, delete and cancel messages, and explain routing.
 
 RabbitMQ's API has only `publish` and `get`. The peek endpoints represent a message as `get` does,
 with additional fields.
@@ -194,17 +194,18 @@ def _peek_held(request: ApiRequest) -> object:
 
 def _page(request: ApiRequest, shown: RowFormat, search: _Search) -> dict[str, Any]:
     """Return the requested page as keyword arguments for `Contents.peek` or `peek_held`."""
-    body = request.body
-    count = body.number("count", 50)
-    if count > MAX_PEEK:
-        raise bad_request(f"count must be at most {MAX_PEEK}, not {count}")
     return {
-        "vhost": request.names["vhost"],
-        "count": shown.limit(count),
-        "after": body.fields.get("after"),
+        **_page_range(request, shown),
         "truncate": None if shown.decode else shown.truncate,
         "where": search.matches if search.criteria else None,
     }
+
+
+def _page_range(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
+    count, after = request.body.number("count", 50), request.body.fields.get("after")
+    if count > MAX_PEEK:
+        raise bad_request(f"count must be at most {MAX_PEEK}, not {count}")
+    return {"vhost": request.names["vhost"], "count": shown.limit(count), "after": after}
 
 
 def _page_row(page: Peek, shown: RowFormat, vhost: VHost) -> Row:
@@ -230,12 +231,32 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
         **shown.fields(_as_message(found), vhost),
     }
     row |= {name: time for name in DURATION_FIELDS if (time := getattr(found, name)) is not None}
+    if found.due_at is not None:
+        row["due_at"] = found.due_at
     if found.consumer is not None:
         row["consumer_tag"] = found.consumer
     if found.origin is not None:
         queue, exchange, keys = found.origin
         row["origin"] = {"queue": queue, "exchange": exchange, "routing_keys": list(keys)}
     return row
+
+
+# -- A worker's jobs
+
+
+def _delayed_jobs(request: ApiRequest) -> object:
+    queue, shown = request.queue().name, RowFormat.from_fields(request.body)
+    _ensure_access(request, "read", "queue", queue)
+    found = request.broker.contents.delayed_jobs(queue, **_page_range(request, shown))
+    return _page_row(found, shown, request.vhost())
+
+
+def _cancel_job(request: ApiRequest) -> object:
+    request.body.ensure_keys("message_id")
+    queue, message_id = request.queue().name, request.body.text("message_id")
+    _ensure_access(request, "read", "queue", queue)
+    contents = request.broker.contents
+    return {"cancelled": contents.cancel_job(queue, message_id, vhost=request.names["vhost"])}
 
 
 # -- Move, copy, requeue and delete
@@ -307,6 +328,8 @@ RESOURCES = (
     Resource("/queues/{vhost}/{queue}/copy", {"POST": partial(_send, copy=True)}),
     Resource("/queues/{vhost}/{queue}/requeue", {"POST": _requeue}),
     Resource("/queues/{vhost}/{queue}/delete", {"POST": _delete}),
+    Resource("/queues/{vhost}/{queue}/delayed", {"POST": _delayed_jobs}),
+    Resource("/queues/{vhost}/{queue}/cancel", {"POST": _cancel_job}),
     Resource("/exchanges/{vhost}/{exchange}/peek", {"POST": _peek_held}),
     Resource("/exchanges/{vhost}/{exchange}/explain", {"POST": _explain}),
 )

@@ -8,6 +8,7 @@ from functools import cache, lru_cache, partial
 from operator import attrgetter
 
 from ...common.unix_time import EPOCH
+from ...model.jobs import count_delayed_jobs
 from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
 from ...model.queues.paged import Page
@@ -34,6 +35,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
     """
     # Several consecutive fields need the sizes of the same queue.
     sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(unacked_by_queue)))
+    delayed = cache(count_delayed_jobs)
 
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
         return lambda queue: OMITTED if queue.kind == "classic" else value
@@ -69,6 +71,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
             _tag_of(queue, attrgetter("active")) if queue.settings.single_active_consumer else None
         ),
         **node.with_rates(queue_identity, TOTALS),
+        "delayed_jobs": lambda queue: delayed(queue.vhost)[queue.name] or OMITTED,
         "messages_dlx": lambda queue: queue.held_count if queue.kind == "quorum" else OMITTED,
         "message_bytes_dlx": lambda queue: (
             queue.held_bytes if isinstance(queue, QuorumQueue) else OMITTED

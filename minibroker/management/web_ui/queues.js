@@ -2,6 +2,7 @@
 
 import { call, path } from "./api.js";
 import { charts, SAMPLES } from "./chart.js";
+import { DelayedJobs } from "./delayed_jobs.js";
 import { count, exchangeName, h, size, viewUrl } from "./dom.js";
 import { deadLetterTarget, FEATURE_COLUMNS, featureBadges, settingsOf, typeBadge } from "./features.js";
 import { List, VHOST_COLUMN } from "./lists.js";
@@ -13,18 +14,19 @@ import { vhostField } from "./pickers.js";
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
-  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,messages_dlx,consumers,` +
+  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,messages_dlx,delayed_jobs,consumers,` +
   "message_stats.publish_details.rate,message_stats.deliver_get_details.rate";
 
 const rateOf = (name) => (queue) => rateCell(queue.message_stats?.[`${name}_details`]?.rate);
 const features = (...items) => h("span", { class: "badges features" }, items);
 
 const heldNote = (queue) => queue.messages_dlx > 0 && h("div", { class: "muted" }, `Holds ${count(queue.messages_dlx, "dead letter")}`);
+const delayedNote = (queue) => queue.delayed_jobs > 0 && h("div", { class: "muted" }, count(queue.delayed_jobs, "delayed job"));
 
 // Narrow screens have no columns for the type and the features, and show them below the name.
 function nameCell(queue) {
   const items = [...(queue.type === "classic" ? [] : [typeBadge(queue)]), ...featureBadges(queue)];
-  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
+  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), delayedNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
 }
 
 function declare(page) {
@@ -162,10 +164,12 @@ export const queue = {
     if (!found) return page.missing(queuePath(page.names), `Queue ${name} does not exist in virtual host ${vhost}.`);
     const stats = found.message_stats ?? {};
     page.state.messages ??= new Messages(page, vhost, name);
+    page.state.delayedJobs ??= new DelayedJobs(page, vhost, name);
     page.state.messages.follow(JSON.stringify([found.messages, stats.publish, stats.deliver_get, stats.ack]));
     return [
       charts(found, stats),
       h("div", { key: "messages" }, page.state.messages.show(found.messages)),
+      h("div", { key: "delayed" }, page.state.delayedJobs.show(found)),
       h("div", { key: "consumers" }, consumersOf(found)),
       h(
         "div",

@@ -1,0 +1,37 @@
+"""The commands that list and cancel a worker's jobs."""
+
+import pytest
+
+from minibroker_client import RpcClient
+
+from .conftest import Command
+
+
+@pytest.mark.parametrize("kind", ["server", pytest.param("file", marks=pytest.mark.integration)])
+def test_delayed_jobs_are_counted_listed_and_cancelled(kind, request, tmp_path, capsys):
+    if kind == "file":
+        url, cli = tmp_path.as_uri(), Command(tmp_path.as_uri(), capsys)
+    else:
+        url, cli = request.getfixturevalue("broker"), request.getfixturevalue("cli")
+    with RpcClient(url) as rpc:
+        rpc.send("jobs", "later", delay=8192, message_id="b\x1b[2J")
+        rpc.send("jobs", {"order": 7}, delay=4096, message_id="a/1")
+    titles, jobs, *_ = cli("queues")
+    assert (titles.split()[-1], jobs.split()[-1]) == ("delayed", "2")
+    _, first, second = cli("delayed", "jobs")
+    assert first.split(maxsplit=3)[2:] == ["a/1", '{"order": 7}']
+    assert "\x1b" not in second
+    assert cli("delayed", "jobs", "--count", "1")[-1].startswith("more jobs follow")
+    assert cli("cancel", "jobs", "a/1") == ["cancelled job a/1"]
+    assert cli.json("cancel", "jobs", "a/1", status=1) == {"cancelled": False}
+    assert [each["payload"] for each in cli.json("delayed", "jobs")["messages"]] == ["later"]
+
+
+def test_read_permission_is_required(cli, broker):
+    broker.connect().channel().declare_queue("jobs")
+    broker.add_user("ann", ["management"], password="secret")
+    broker.set_permissions("ann", read="")
+    cli.url = cli.url.replace("guest:guest@", "").replace("//", "//ann:secret@")
+    for words in (["delayed", "jobs"], ["cancel", "jobs", "a"]):
+        cli(*words, status=1)
+        assert "refused" in cli.errors

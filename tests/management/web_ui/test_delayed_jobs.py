@@ -1,0 +1,25 @@
+"""A work queue's delayed jobs in the web UI."""
+
+import pytest
+
+from minibroker_client import RpcClient
+
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def test_delayed_jobs_are_shown_under_their_queue_and_cancelled(open_page, url, broker):
+    with RpcClient(broker) as rpc:
+        for number in range(10):
+            rpc.send("jobs", {"order": number}, delay=4096)
+        rpc.send("jobs", "<i>last</i>", delay=16384, message_id="<b>a/1</b>")
+    page = open_page(f"{url}/#/queues")
+    page.get_by_role("row").filter(has_text="11 delayed jobs").get_by_role("link").click()
+    rows = page.get_by_role("table", name="Delayed jobs").locator("tbody tr")
+    expect(rows).to_have_count(10)
+    page.get_by_role("button", name="Later jobs").click()
+    expect(rows).to_contain_text(["in 5 h<b>a/1</b><i>last</i>"])
+    page.get_by_role("button", name="Cancel job").click()
+    page.get_by_role("button", name="Remove the job").click()
+    expect(page.get_by_role("heading", name="Delayed jobs (10)")).to_be_visible()
+    page.get_by_role("button", name="Earlier jobs").click()
+    expect(rows.first).to_contain_text('{"order": 0}')
