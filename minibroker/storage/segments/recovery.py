@@ -17,6 +17,7 @@ from .log import SEGMENT_SIZE, Log, truncate_segment
 from .segment import (
     HEADER_SIZE,
     Segment,
+    encode_header,
     is_segment,
     parse_header,
     position_of,
@@ -221,12 +222,23 @@ class Recovery:
             with closing(self.files.open(last.name)) as file:
                 file.resize(last.size)
                 self._rewrite_unsynced(file, last)
+                self._upgrade_header(file, last)
                 # The replayed data may have come from the page cache, but now counts as synced.
                 file.sync()
         for segment in self.segments[:-1]:
             if segment.index is None and segment.size < self.sizes[segment.name]:
                 truncate_segment(self.files, segment)  # Remove the remains of a failed write.
         return self.log(identity, segment_size)
+
+    def _upgrade_header(self, file: File, last: Segment) -> None:
+        """Give the last segment the current format version, because it will get new records.
+
+        An older MiniBroker then reports the version, instead of taking them for corruption.
+        """
+        assert self.identity is not None
+        header = encode_header(last, self.identity)
+        if file.read(0, HEADER_SIZE) != header:
+            file.write(0, header)  # within one sector, and so atomic
 
     def _rewrite_unsynced(self, file: File, last: Segment) -> None:
         """Write the data that is not known to be synced again.

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import lzma
+import shutil
 from base64 import b64decode
 from pathlib import Path
 
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.errors import AccessRefused
+from minibroker.errors import AccessRefused, LogVersionUnknown
 
 HERE = Path(__file__).parent
 RELEASES = ["release_0.1.0", "release_0.2.0", "release_0.3.0"]
@@ -21,7 +23,10 @@ def data(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     data = tmp_path / "data"
     data.mkdir()
     for each in (HERE / request.param).iterdir():
-        (data / each.stem).write_bytes(b64decode(each.read_bytes()))
+        content, path = b64decode(each.read_bytes()), data / each.stem
+        if path.suffix == ".xz":
+            content, path = lzma.decompress(content), path.with_suffix("")
+        path.write_bytes(content)
     return data
 
 
@@ -100,6 +105,32 @@ def test_a_released_directory_keeps_its_definitions_and_deadlines(data: Path) ->
             channel.ack(0, multiple=True)
         channel.publish("orders", "order.new", b"4")
         assert get_all(channel, "classic") == [b"2", b"3", b"4"]
+
+
+@pytest.mark.parametrize("data", RELEASES, indirect=True)
+def test_an_older_version_recognizes_a_directory_that_this_one_has_opened(data, monkeypatch):
+    with Broker(data=data, clock=ManualClock()):
+        copy = shutil.copytree(data, data.with_name("copy"), ignore=shutil.ignore_patterns("lock"))
+    monkeypatch.setattr("minibroker.storage.segments.segment.VERSION", 4)
+    with pytest.raises(LogVersionUnknown):
+        Broker(data=copy)
+
+
+@pytest.mark.parametrize("data", ["version_4"], indirect=True)
+def test_version_4_backlogs_are_read_once_for_their_sizes_and_due_times(data, monkeypatch):
+    """Release 0.3.0 has closed it with 700 messages in `limited`, and 700 that are delayed."""
+    monkeypatch.setattr("minibroker.storage.commit.compaction.MAX_UNINDEXED_READS", 1000)
+    clock = ManualClock()
+    for reads in (1400, 0):
+        with Broker(data=data, clock=clock) as broker:
+            assert broker._durability.committer.journal.unindexed_reads == reads
+            assert broker.vhosts["/"].queues["limited"].ready_bytes == 700 * 3
+    with Broker(data=data, clock=clock) as broker:
+        assert sum(broker.vhosts["/"].exchanges["later"].discard_by_id("350")) == 1
+        clock.advance(700)
+        channel, bodies = broker.connect().channel(), [b"%03d" % each for each in range(700)]
+        assert get_all(channel, "limited") == bodies
+        assert get_all(channel, "late") == [each for each in reversed(bodies) if each != b"350"]
 
 
 def test_user_changes_survive_a_restart(tmp_path: Path) -> None:
