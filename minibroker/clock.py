@@ -15,6 +15,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Protocol, TypeAlias
 
+from .common.boots import boot_id
+
 __all__ = ["Clock", "Driver", "Duration", "ManualClock", "SystemClock", "parse_duration"]
 
 Duration: TypeAlias = str | float | timedelta
@@ -98,6 +100,7 @@ def _suspend_aware_clock() -> Callable[[], int]:
 
 
 SUSPEND_AWARE_CLOCK = _suspend_aware_clock()
+_WALL_CLOCK = time.time_ns
 
 
 class SystemClock:
@@ -115,7 +118,7 @@ class SystemClock:
 
     def __init__(
         self,
-        wall: Callable[[], int] = time.time_ns,
+        wall: Callable[[], int] = _WALL_CLOCK,
         monotonic: Callable[[], int] = SUSPEND_AWARE_CLOCK,
     ) -> None:
         self._wall = wall
@@ -131,6 +134,15 @@ class SystemClock:
         it can jump.
         """
         return self._wall() // 1_000_000
+
+    def _uptime(self) -> tuple[str, int] | None:
+        """Return the ID of the current boot and the milliseconds since it began, if known.
+
+        They do not apply if the caller has replaced a clock, for example to simulate downtime.
+        """
+        is_real = self._wall is _WALL_CLOCK and self._monotonic is SUSPEND_AWARE_CLOCK
+        boot = boot_id() if is_real else None
+        return None if boot is None else (boot, self._monotonic() // 1_000_000)
 
 
 class ManualClock:

@@ -216,6 +216,7 @@ class Broker:
             wall_clock=getattr(
                 self.clock, "wall", None
             ),  # A manual clock has no separate wall time.
+            uptime=getattr(self.clock, "_uptime", lambda: None),
             work_batch_size=batch_size,
             memory_limit=memory_limit,
             unblocked=threading.Condition(self._lock),

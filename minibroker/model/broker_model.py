@@ -47,6 +47,7 @@ class BrokerModel:
         profile: The RabbitMQ version to emulate.
         timers: The collection that holds the deadlines. None creates a new one.
         wall_clock: Returns the wall-clock time, if that differs from `now`.
+        uptime: Returns the ID of the current boot and the milliseconds since it began, if known.
         work_batch_size: Maximum number of entries that a queue processes at a time. The remainder
             is deferred to a timer that is due immediately.
         memory_limit: Bytes that messages may use before publishers are blocked.
@@ -68,6 +69,7 @@ class BrokerModel:
         *,
         timers: Timers | None = None,
         wall_clock: Callable[[], int] | None = None,
+        uptime: Callable[[], tuple[str, int] | None] = lambda: None,
         work_batch_size: int = sys.maxsize,
         memory_limit: int | None = None,
         unblocked: Condition | None = None,
@@ -82,6 +84,7 @@ class BrokerModel:
         self.profile = get_profile(profile)
         self.timers = Timers() if timers is None else timers
         self.wall_clock = wall_clock
+        self.uptime = uptime
         self.work_batch_size = work_batch_size
         self.wait_for_lock = wait_for_lock
         self.on_error = on_error

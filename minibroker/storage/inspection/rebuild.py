@@ -10,7 +10,7 @@ from operator import attrgetter
 
 from ..journal import checkpoint, journal_records, kinds
 from ..journal.journal_records import JournalRecord
-from ..journal.log_clock import LogTime
+from ..journal.log_clock import LogTime, make_time_record
 from ..journal.messages import STORE_REF, store_refs
 from ..journal.state import SETTINGS, State, StoreState
 from ..segments import record
@@ -108,9 +108,8 @@ def _checkpoint_records(
     """
     yield journal_records.make_record(kinds.NEXT_PLACE, state.next_store_id)
     if state.times is not None:
-        yield journal_records.make_record(
-            kinds.TIME, *LogTime.from_values(state.times).values_after_rebuild()
-        )
+        values = LogTime.from_values(state.times).values_after_rebuild()
+        yield make_time_record(values + state.times[len(values) :])
     for name in state.vhosts:
         yield journal_records.make_record(kinds.VHOST_ADDED, name)
     for kind in SETTINGS:

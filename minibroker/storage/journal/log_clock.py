@@ -1,9 +1,9 @@
 """The log's own clock, which keeps expiry times and delays correct when the wall clock is wrong.
 
 While a broker has the log open, log time advances steadily, regardless of changes to the wall
-clock. The time during which the log was closed is measured with the wall clock. If the wall clock
-is earlier than its last recorded reading, it must be wrong, and no time is considered to have
-passed until it is corrected. See docs/design/storage.md.
+clock. It also does so while the log is closed, until the machine reboots. The time across a reboot
+is measured with the wall clock. If that is earlier than its last recorded reading, it must be
+wrong, and no time is considered to have passed until it is corrected. See docs/design/storage.md.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class LogTime:
         """
         if known is None:
             return cls()
-        time, wall, doubts, steps = known
+        time, wall, doubts, steps, *_ = known
         return cls(
             time,
             wall,
@@ -149,6 +149,18 @@ class LogTime:
         if abs(self.time - wall) <= DRIFT_TOLERANCE:
             self.time = wall
         self.opened, self.wall = self.time, wall
+        self.diverged = bool(self.unresolved or self.corrections) or self.time != wall
+        return self.time
+
+    def resume(self, elapsed: int, wall: int, begin: int) -> int:
+        """Continue as if the log had stayed open for the last `elapsed` milliseconds.
+
+        The other arguments and the result are those of `open`.
+        """
+        self.corrections = [each for each in self.corrections if each.position > begin]
+        time = self.time + elapsed
+        self.opened = self.unresolved[-1].time if self.unresolved else time
+        self.check_wall_clock(wall if abs(time - wall) <= DRIFT_TOLERANCE else time, wall)
         self.diverged = bool(self.unresolved or self.corrections) or self.time != wall
         return self.time
 
@@ -233,16 +245,27 @@ class LogClock:
         self.model = model
         clock = model.now
         self._wall = clock if model.wall_clock is None else model.wall_clock
+        self._uptime = model.uptime
         log, wall_time = storage.log, self._wall()
         begin = log.segments[0].base if log.segments else log.end
         self.times = LogTime.for_log(storage.state.times, wall_time, log.end)
-        ahead = self.times.open(wall_time, begin, log.end) - clock()
+        if (elapsed := self._elapsed_in_this_boot(storage.state.times)) is None:
+            ahead = self.times.open(wall_time, begin, log.end) - clock()
+        else:
+            ahead = self.times.resume(elapsed, wall_time, begin) - clock()
         self.ahead = ahead if abs(ahead) > DRIFT_TOLERANCE else 0
         """The number of milliseconds by which log time is ahead of the broker's clock."""
         if self.ahead:
             model.now = lambda: clock() + ahead
         self._timer = model.timers.new(self._check_wall_clock)
         self._schedule_check()
+
+    def _elapsed_in_this_boot(self, known: list[Any] | None) -> int | None:
+        """Return the milliseconds since a time record, or `None` if it may be from another boot."""
+        match known:
+            case [*_, str() as boot, int() as then] if now := self._uptime():
+                return now[1] - then if now[0] == boot and now[1] >= then else None
+        return None
 
     def _read_clocks(self) -> tuple[int, int]:
         return self.model.now(), self._wall()
@@ -252,8 +275,8 @@ class LogClock:
         return self.times.corrected(position, time) if time else None
 
     def time_record(self) -> JournalRecord:
-        """Build a time record with the current log time and wall clock time."""
-        return journal_records.make_record(kinds.TIME, *self.times.record(*self._read_clocks()))
+        """Build a time record with the current log time, wall clock time and uptime."""
+        return make_time_record([*self.times.record(*self._read_clocks()), *(self._uptime() or ())])
 
     def needs_record(self, timed: bool) -> bool:
         """Return whether the next batch needs a time record.
@@ -280,6 +303,12 @@ class LogClock:
             _bring_forward(self.model, step)
             cast("Journal", self.model.journal).append(self.time_record())
         self._schedule_check()
+
+
+def make_time_record(values: list[Any]) -> JournalRecord:
+    """Build a time record from `LogTime.values`, which a boot ID and an uptime may follow."""
+    has_uptime = len(values) > len(kinds.FIELDS[kinds.TIME].split())
+    return journal_records.make_record(kinds.BOOT_TIME if has_uptime else kinds.TIME, *values)
 
 
 def has_timed_entries(model: BrokerModel) -> bool:

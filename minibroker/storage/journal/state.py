@@ -165,7 +165,7 @@ class State:
 
     vhosts: dict[str, None] = field(default_factory=lambda: {"/": None})
     times: list[Any] | None = None
-    """The fields of the last time record, as returned by `LogTime.values`."""
+    """The fields of the last time record: see `log_clock.make_time_record`."""
     exchanges: IndexedDict[tuple[str, str], list[Any]] = field(default_factory=IndexedDict)
     queues: IndexedDict[int, QueueState] = field(default_factory=IndexedDict)
     """The queues, by store ID."""
@@ -390,12 +390,18 @@ def _set_times(state: State, time: int, wall: int, doubts: list[Any], steps: lis
     state.times = [time, wall, doubts, steps]
 
 
+def _set_times_and_uptime(state: State, *values: Any) -> None:
+    time, wall, doubts, steps, boot, uptime = values
+    state.times = [time, wall, doubts, steps, boot, uptime]
+
+
 def _set_next_store_id(state: State, number: int) -> None:
     state.next_store_id = max(state.next_store_id, number)
 
 
 STATE_HANDLERS: dict[int, Callable[..., object]] = {
     kinds.TIME: _set_times,
+    kinds.BOOT_TIME: _set_times_and_uptime,
     kinds.VHOST_ADDED: lambda state, name: state.vhosts.setdefault(name),
     kinds.VHOST_REMOVED: State.remove_vhost,
     kinds.EXCHANGE_ADDED: State.add_exchange,

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+from itertools import count as count_up
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 import pytest
 
 from minibroker import ManualClock
+from minibroker.clock import SystemClock
 from minibroker.model.queues.paged import PAGE_ENTRIES
 
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
@@ -18,6 +22,7 @@ if TYPE_CHECKING:
 
 SECOND, MINUTE, HOUR, DAY = 1_000, 60_000, 3_600_000, 86_400_000
 NOON = ManualClock().now() + 200 * DAY
+BOOTS = count_up()
 
 
 class Machine(ManualClock):
@@ -26,6 +31,10 @@ class Machine(ManualClock):
     def __init__(self, wall: int) -> None:
         super().__init__(wall)
         self.skew = 0
+        self.boot = f"boot {next(BOOTS)}", wall
+
+    def _uptime(self) -> tuple[str, int]:
+        return self.boot[0], self.now() - self.boot[1]
 
     def wall(self) -> int:
         return self.now() + self.skew
@@ -63,6 +72,15 @@ def waiting_queue(channel: Channel, name: str, ttl: int, kind: str = "classic") 
     to_dead: dict[str, Any] = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     arguments = {"x-queue-type": kind, "x-message-ttl": ttl, **to_dead}
     channel.declare_queue(name, durable=True, arguments=arguments)
+
+
+def delay(channel: Channel, milliseconds: int, count: int = 1) -> None:
+    """Publish messages that a delayed exchange routes to `dead`."""
+    kind = {"x-delayed-type": "fanout"}
+    channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
+    channel.bind_queue("dead", "later")
+    for _ in range(count):
+        channel.publish("later", "", b"m", persistent(headers={"x-delay": milliseconds}))
 
 
 @pytest.mark.parametrize("wall", [0, 30 * SECOND, NOON - DAY, NOON - HOUR])
@@ -107,11 +125,8 @@ def test_correction_applies_to_delayed_unacked_and_stream_messages(
     world: RestartableBroker,
 ) -> None:
     channel = world.channel()
-    kind = {"x-delayed-type": "fanout"}
-    channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
-    channel.bind_queue("dead", "later")
-    for delay in (HOUR, DAY):
-        channel.publish("later", "", b"m", persistent(headers={"x-delay": delay}))
+    delay(channel, HOUR)
+    delay(channel, DAY)
     aging = {"x-queue-type": "stream", "x-max-age": "1h"}
     channel.declare_queue("stream", durable=True, arguments=aging)
     channel.publish("", "stream", b"m", PERSISTENT)
@@ -201,6 +216,46 @@ def test_changing_the_clock_has_no_effect_after_a_restart_either(
     assert world.count("q") == 1
     machine.advance("30m")
     assert world.count("q") == 0
+
+
+@pytest.mark.parametrize("skew", [3 * DAY, -3 * HOUR, -NOON])
+@pytest.mark.parametrize("crashed", [False, True])
+def test_setting_the_clock_while_the_log_is_closed_is_not_downtime(
+    world: RestartableBroker, skew: int, crashed: bool
+) -> None:
+    machine, channel = world.clock, world.channel()
+    waiting_queue(channel, "q", HOUR)
+    channel.publish("", "q", b"m", PERSISTENT)
+    delay(channel, 2 * HOUR)
+    for minutes, dead in ((0, 0), (59, 0), (1, 1), (59, 1), (1, 2)):
+        world.broker.sync()
+        left = world.files.after_kill()
+        world.close()
+        world.files = left if crashed else world.files
+        machine.skew = skew
+        machine.advance(minutes * 60)
+        assert world.count("dead") == dead
+
+
+def test_downtime_before_a_reboot_counts_once_the_clock_is_set_between_two_runs(
+    world: RestartableBroker,
+) -> None:
+    delay(world.channel(), HOUR, count=600)
+    machine = reboot(world, 0, crashed=True)
+    delay(world.channel(), HOUR)
+    world.close()
+    machine.set(NOON + 3 * HOUR)
+    assert world.count("dead") == 600
+    machine.advance("1h")
+    assert world.count("dead") == 601
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no boot ID")
+def test_the_system_clock_reports_its_uptime_unless_a_source_is_replaced() -> None:
+    (boot, before), (same, after) = SystemClock()._uptime(), SystemClock()._uptime()
+    assert UUID(boot) == UUID(same)
+    assert 0 < before <= after
+    assert SystemClock(wall=lambda: 0)._uptime() is None
 
 
 def test_log_from_the_future_resumes_its_time_when_opened(world: RestartableBroker) -> None:

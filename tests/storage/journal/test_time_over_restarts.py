@@ -33,16 +33,23 @@ class Log:
         self.behind = 0
         """The wall clock's lag in milliseconds."""
         self.known: list[Any] | None = None
-        self.end = 0
+        self.end = self.downtime = 0
         self.entries: list[StoredMessage] = []
 
     def run(self) -> None:
         """Simulate a broker that opens the log, runs for some hours, and stops."""
-        self.behind = 0
-        if self.random.random() < 0.5:
+        same_boot = self.known is not None and self.random.random() < 0.4
+        if not same_boot or self.random.random() < 0.5:
+            self.behind = 0
+        if not same_boot and self.random.random() < 0.5:
             self.behind = self.true_time - self.random.randrange(HOUR)
         times = LogTime.for_log(self.known, self.wall, self.end)
-        time = times.open(self.wall, 0, self.end)
+        if same_boot:
+            time = times.resume(self.downtime, self.wall, 0)
+            for entry in self.entries:
+                entry.uptime += self.downtime
+        else:
+            time = times.open(self.wall, 0, self.end)
         self.check(times, time)
         for _ in range(self.random.randrange(1, 5)):
             passed = self.random.randrange(3 * HOUR)
@@ -59,7 +66,8 @@ class Log:
             ttl = self.random.choice((10 * SECOND, HOUR, 12 * HOUR, 48 * HOUR))
             self.entries.append(StoredMessage(self.end - 50, time + ttl, ttl, self.true_time))
             self.known = times.record(time, self.wall)
-        self.true_time += self.random.choice((SECOND, HOUR, 10 * HOUR, 100 * HOUR))
+        self.downtime = self.random.choice((SECOND, HOUR, 10 * HOUR, 100 * HOUR))
+        self.true_time += self.downtime
 
     @property
     def wall(self) -> int:
