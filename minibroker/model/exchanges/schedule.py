@@ -11,10 +11,10 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from heapq import heapify, heappop, heapreplace, merge
+from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from zlib import crc32
 
 from sortedcontainers import SortedList
@@ -130,8 +130,8 @@ class Schedule:
         self._counter = counter
         self._order: SortedList[Key] = SortedList()
         """The keys of the messages in memory."""
-        self._heads: SortedList[Key] = SortedList()
-        """The first key of each page."""
+        self._heads: SortedList[Any] = SortedList()
+        """The pages as `_head` tuples, which can be compared with keys."""
         self._unpaged: dict[int, int] = {}
         """The size of each message in memory that the store writes, by arrival number."""
         self._unpaged_bytes = 0
@@ -142,7 +142,8 @@ class Schedule:
         order, heads = self._order, self._heads
         if not heads:
             return order[0] if order else None
-        return min(order[0], heads[0]) if order else heads[0]
+        head: Key = heads[0][:2]
+        return min(order[0], head) if order else head
 
     def add(self, held: HeldMessage) -> None:
         """Add a message. Arrival numbers of stored messages must increase."""
@@ -175,14 +176,12 @@ class Schedule:
         assert found is not None
         number, at = found
         page = self.pages[number]
-        if not at:
-            self._heads.remove(self._key(page, 0))
+        self._heads.remove(self._head(page))
         if len(page) == 1:
             del self.pages[number]
-            return
-        self.pages[number] = page = page.without(at)
-        if not at:
-            self._heads.add(self._key(page, 0))
+        else:
+            self.pages[number] = page = page.without(at)
+            self._heads.add(self._head(page))
 
     def clear(self) -> tuple[list[HeldMessage], list[DelayedPage]]:
         """Remove and return the messages in memory and the pages."""
@@ -210,23 +209,26 @@ class Schedule:
             yield HeldMessage(due, arrival, message)
 
     def _paged_keys(self, start: Key) -> Iterator[Key]:
+        """Merge the pages. Those that begin after `start` are not examined before their turn."""
         heap: list[tuple[int, int, int, DelayedPage]] = []
-        for page in self.pages:
-            earlier = self._store.correction(page.positions[0])
-            dues, due = page.dues, start[0] + earlier
-            at = bisect_left(dues, due)
+        for first_due, _, page in self._heads.irange(maximum=start):
+            dues, earlier = page.dues, page.dues[0] - first_due
+            at = bisect_left(dues, due := start[0] + earlier)
             if at < len(dues) and dues[at] == due:
                 at = bisect_left(page.seqs, start[1], at, bisect_right(dues, due))
             if at < len(dues):
                 heap.append((dues[at] - earlier, page.seqs[at], at, page))
         heapify(heap)
-        while heap:
-            due, arrival, at, page = heap[0]
+        later = self._heads.irange(start)
+        head = next(later, None)
+        while heap or head:
+            if head and (not heap or head[:2] < heap[0][:2]):
+                heappush(heap, (*head[:2], 0, head[2]))
+                head = next(later, None)
+            due, arrival, at, page = heappop(heap)
             yield due, arrival
-            if at + 1 < len(page):
-                heapreplace(heap, (*self._key(page, at + 1), at + 1, page))
-            else:
-                heappop(heap)
+            if (at := at + 1) < len(page):
+                heappush(heap, (due + page.dues[at] - page.dues[at - 1], page.seqs[at], at, page))
 
     def search(self, message_id: str) -> Iterator[list[int]]:
         """Yield the arrival numbers of the messages that may have an ID, in steps of bounded work.
@@ -257,8 +259,9 @@ class Schedule:
         assert self.store is not None
         return self.store
 
-    def _key(self, page: DelayedPage, at: int) -> Key:
-        return page.dues[at] - self._store.correction(page.positions[0]), page.seqs[at]
+    def _head(self, page: DelayedPage) -> tuple[int, int, DelayedPage]:
+        """Return the key of a page's first message, followed by the page."""
+        return page.dues[0] - self._store.correction(page.positions[0]), page.seqs[0], page
 
     def _locate(self, arrival: int) -> tuple[int, int] | None:
         """Return the index of the page that has a message, and the message's index in it."""
@@ -289,7 +292,7 @@ class Schedule:
         if not rows:
             return False
         self.pages.append(page := DelayedPage.from_rows(rows, hashes))
-        self._heads.add(self._key(page, 0))
+        self._heads.add(self._head(page))
         for arrival in page.seqs:
             self._release_memory(arrival)
         return True
@@ -302,11 +305,11 @@ class Schedule:
 
     def sort_pages(self) -> None:
         """Order the pages by their first due times, after the store's corrections have changed."""
-        self._heads = SortedList(self._key(page, 0) for page in self.pages)
+        self._heads = SortedList(map(self._head, self.pages))
 
     def _check(self) -> None:
         assert list(self._order) == sorted(held[:2] for held in self.in_memory.values())
-        assert list(self._heads) == sorted(self._key(page, 0) for page in self.pages)
+        assert list(self._heads) == sorted(map(self._head, self.pages))
         assert self.count == len(self.in_memory) + sum(map(len, self.pages)), "miscounted"
         assert self._unpaged_bytes == sum(self._unpaged.values()), "miscounted bytes"
         last = 0

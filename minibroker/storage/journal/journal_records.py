@@ -95,14 +95,18 @@ def _page(
 
 
 def _delayed_page(
-    dues: bytes, seqs: bytes, positions: bytes, shares: bytes, id_hashes: bytes | None
+    first: int, dues: bytes, seqs: bytes, positions: bytes, shares: bytes, id_hashes: bytes | None
 ) -> DelayedPage:
     arrivals = from_bytes(seqs)
     columns = from_bytes(dues), arrivals, from_bytes(positions), from_bytes(shares, code="I")
     count = len(arrivals)
-    if {*map(len, columns)} != {count} or (id_hashes and len(id_hashes) != count * ID_HASH_SIZE):
-        raise ValueError("the columns differ in length")
-    return DelayedPage(min(arrivals), *columns, id_hashes or None)
+    if (
+        {*map(len, columns)} != {count}
+        or not count
+        or (id_hashes and len(id_hashes) != count * ID_HASH_SIZE)
+    ):
+        raise ValueError("the columns are empty, or differ in length")
+    return DelayedPage(int(first), *columns, id_hashes or None)
 
 
 # -- Queue store entries
@@ -159,7 +163,11 @@ def pages(number: int, priority: int, page_list: Sequence[Page]) -> JournalRecor
 def delayed_pages(number: int, page_list: Sequence[DelayedPage]) -> JournalRecord:
     """Build a checkpoint record that lists whole pages of a delayed exchange's messages."""
     rows = [
-        (*map(to_bytes, (page.dues, page.seqs, page.positions, page.shares)), page.id_hashes)
+        (
+            page.first_arrival,
+            *map(to_bytes, (page.dues, page.seqs, page.positions, page.shares)),
+            page.id_hashes,
+        )
         for page in page_list
     ]
     return kinds.DELAYED_PAGES, STORE_ID.pack(number) + pack_values(rows)
