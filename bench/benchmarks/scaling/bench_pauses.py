@@ -20,6 +20,7 @@ from ...harness.race import Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
@@ -246,3 +247,58 @@ def bench_pauses(
     case = f"longest lock hold in seconds, {prepare.__name__.replace('_', ' ')}"
     extra = Result(f"{case}, additional garbage collection", Spread.of([collecting]))
     report([Result(case, Spread.of([held])), extra])
+
+
+def delayed_messages(channel: Channel, number: int) -> None:
+    """Publish messages that a delayed exchange holds for a day."""
+    routing = {"x-delayed-type": "fanout"}
+    channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=routing)
+    properties = Properties(delivery_mode=2, headers={"x-delay": 86_400_000})
+    for each in range(2 * number):
+        channel.publish("later", "", b"%d" % each, properties)
+
+
+def queues(channel: Channel, number: int) -> None:
+    """Declare bound queues with one message each."""
+    for name in map(str, range(number // 2)):
+        channel.declare_queue(name, durable=True)
+        channel.bind_queue(name, "amq.direct", name)
+        channel.publish("", name, b"m", PERSISTENT)
+
+
+@pytest.mark.parametrize("fill", [delayed_messages, queues], ids=lambda value: value.__name__)
+def bench_checkpoint_pauses(
+    fill: Callable[[Channel, int], None],
+    report: Report,
+    sized: Sized,
+    benchmark: BenchmarkFixture,
+    directory: Path,
+) -> None:
+    """Report a publisher's longest wait for a confirm while a checkpoint is written.
+
+    The directory has 200,000 delayed messages or 50,000 queues. The time is that of the process.
+    """
+
+    def longest() -> float:
+        with Broker(data=directory) as broker:
+            fill(declared(broker), sized(NUMBER))
+            broker.sync()
+            connection, committer = broker.connect(), broker._durability.committer
+            channel, waits = connection.channel(), [0.0]
+            channel.confirm_select()
+            committer.compactor._checkpoint_due, start = 0, committer.log.end
+            committer.request_commit()
+            while committer.compactor.checkpoint < start:
+                before = time.process_time()
+                channel.publish("", "q", b"m", PERSISTENT)
+                connection.drain(60)
+                waits.append(time.process_time() - before)
+            return max(waits)
+
+    gc.disable()
+    try:
+        wait = benchmark.pedantic(longest, rounds=1)
+    finally:
+        gc.enable()
+    case = f"longest confirm in seconds, checkpoint of {fill.__name__.replace('_', ' ')}"
+    report([Result(case, Spread.of([wait]))])

@@ -90,6 +90,21 @@ def bench_a_backlog(
     report(findings)
 
 
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="memory is read from /proc")
+def bench_delayed_backlog(
+    benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path
+) -> None:
+    """Measure reopening a directory with a million delayed messages, as `bench_a_backlog` does."""
+    messages = sized(1_000_000)
+    _in_a_child("delay", directory, messages)
+    opened = _rounds(benchmark, lambda: _in_a_child("reopen_delayed", directory, messages), 5)
+    seconds, peaks = ([each[name] for each in opened] for name in ("seconds", "peak"))
+    report([
+        Result("seconds to open 1,000,000 delayed messages", Spread.of(seconds)),
+        Result("peak MiB of that process", Spread.of([each / MEBIBYTE for each in peaks])),
+    ])  # fmt: skip
+
+
 def bench_after_a_kill(
     benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path
 ) -> None:

@@ -11,11 +11,13 @@ import sys
 import time
 import zlib
 from pathlib import Path
+from random import Random
 
 from minibroker import Broker, Properties
 from minibroker.events import Confirmed
 
 KIBIBYTE = 1024
+DAY = 86_400_000
 OUTSTANDING = 1000
 ONE_SEGMENT = 1 << 31
 """The maximum segment size. No checkpoint is written until a segment is full."""
@@ -71,6 +73,29 @@ def reopen(directory: str, number: int) -> dict[str, float]:
         return {"seconds": seconds}
 
 
+def delay(directory: str, number: int) -> dict[str, float]:
+    """Publish `number` messages of 100 bytes, with IDs and random delays of one to two days."""
+    choose = Random(1).randrange
+    with Broker(data=directory, fsync="never") as broker:
+        channel = broker.connect().channel()
+        routing = {"x-delayed-type": "fanout"}
+        channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=routing)
+        for index in range(number):
+            headers = {"x-delay": choose(DAY, 2 * DAY)}
+            properties = Properties(delivery_mode=2, message_id=str(index), headers=headers)
+            channel.publish("later", "", b"%0100d" % index, properties)
+    return {}
+
+
+def reopen_delayed(directory: str, number: int) -> dict[str, float]:
+    """Time opening the broker. `peak` is the memory of the whole process."""
+    start = time.perf_counter()
+    with Broker(data=directory) as broker:
+        seconds = time.perf_counter() - start
+        assert broker.vhosts["/"].exchanges["later"].held == number
+        return {"seconds": seconds, "peak": resident("VmHWM")}
+
+
 def kill(directory: str, number: int) -> dict[str, float]:
     """Publish `number` messages of 100 bytes and leave the broker open, to simulate a kill."""
     broker = Broker(data=directory, fsync="never", segment_size=ONE_SEGMENT)
@@ -100,9 +125,8 @@ def recover(directory: str, number: int) -> dict[str, float]:
 
 
 def main(action: str, directory: str, number: str) -> None:
-    result = {"fill": fill, "reopen": reopen, "kill": kill, "recover": recover}[action](
-        directory, int(number)
-    )
+    actions = fill, reopen, delay, reopen_delayed, kill, recover
+    result = {each.__name__: each for each in actions}[action](directory, int(number))
     sys.stdout.write(json.dumps(result))
     sys.stdout.flush()
     os._exit(0)  # skip cleanup, so that open brokers are not closed
