@@ -15,11 +15,12 @@ from minibroker_client.bridge import Bridge, BridgeLink, Health, LinkError, read
 from minibroker_client.bridge.declaring import with_directory_defaults
 from minibroker_client.bridge.link import link_from_table
 
+from ..common.stop_flag import StopFlag
 from . import logging_setup
 from .processes import stopped_by_signals
 
-REFRESH_INTERVAL = 0.5
-"""Seconds between health checks, and so between updates of the terminal's status line."""
+REFRESH_INTERVAL = 1.0
+"""Seconds between updates of the terminal's status line."""
 REPORT_INTERVAL = 10.0
 """Seconds between progress log lines for each link when the output is not a terminal."""
 logger = logging.getLogger("minibroker.bridge")
@@ -94,11 +95,17 @@ def _run(options: argparse.Namespace) -> int:
         handler.addFilter(progress.clear_status_line)
     with stopped_by_signals(status=1) as stopping:
         bridge.start()
-        while not stopping.wait(REFRESH_INTERVAL) and not bridge.join(0):
+        threading.Thread(target=_stop_when_ended, args=(bridge, stopping), daemon=True).start()
+        while not stopping.wait(progress.interval):
             progress.show(bridge.health().values(), time.monotonic())
         bridge.stop()
         progress.close(bridge.health().values())
         return 1 if any(each.state == "failed" for each in bridge.health().values()) else 0
+
+
+def _stop_when_ended(bridge: Bridge, stopping: StopFlag) -> None:
+    bridge.join()
+    stopping.set()
 
 
 def _links(given: dict[str, Any]) -> Iterable[BridgeLink]:
@@ -142,6 +149,8 @@ class Progress:
         """Report to `stream`. `now` is the monotonic time, as in `show`."""
         self._stream = stream
         self._is_terminal = stream.isatty()
+        self.interval = REFRESH_INTERVAL if self._is_terminal else REPORT_INTERVAL
+        """Seconds between calls of `show`."""
         self._last_report_time = now
         self._last_forwarded: dict[str, int] = {}
         self._width = 0

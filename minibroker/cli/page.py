@@ -47,8 +47,7 @@ def _run(options: argparse.Namespace) -> int:
         return 2
     with stopped_by_signals(1) as stopping, hosted:
         print("page", hosted.url if token is None else f"{hosted.url}/{token}/", flush=True)
-        while not stopping.wait(60):
-            pass
+        stopping.wait()
     return 0
 
 

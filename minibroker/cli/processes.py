@@ -7,45 +7,19 @@ import json
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from ..common.stop_flag import StopFlag
 from ..server.settings import OptionError
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)
 """The signal that requests a reload; `None` on Windows, which does not have it."""
 SLEEP_INTERVAL = 0.1
-"""Seconds per sleep: a signal does not interrupt a sleep, and may arrive just before one starts."""
-
-
-class StopFlag:
-    """A flag like `threading.Event` that can safely be set from a signal handler.
-
-    Setting an `Event` there can deadlock, because the interrupted thread may be holding the event's
-    lock.
-    """
-
-    def __init__(self) -> None:
-        self._is_set = False
-
-    def is_set(self) -> bool:
-        """Return whether the flag is set."""
-        return self._is_set
-
-    def set(self) -> None:
-        """Set the flag. Waiting threads notice within `SLEEP_INTERVAL`."""
-        self._is_set = True
-
-    def wait(self, timeout: float) -> bool:
-        """Wait at most `timeout` seconds for the flag, and return whether it is set."""
-        end = time.monotonic() + timeout
-        while not self._is_set and (left := end - time.monotonic()) > 0:
-            time.sleep(min(left, SLEEP_INTERVAL))
-        return self._is_set
+"""The longest wait, in seconds, of an event loop that signals do not interrupt."""
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 
 from minibroker.common.real_time import monotonic
+from minibroker.common.stop_flag import StopFlag
 
 from ..lifecycle.reconnect import TEMPORARY_ERRORS
 from .common import GRACE, first_of, logger
@@ -32,6 +33,8 @@ class WorkerRun:
         self.finished = False
         """Whether `serve` has ended."""
         self.stop_deadline = inf
+        self.stop_flag = StopFlag()
+        """Set by the first stop request, for a thread outside the event loop."""
         self._sessions = sessions
         self._stop_timeout = stop_timeout
         self._jobs, self._scheduler, self._executor = jobs, jobs.scheduler, jobs.executor
@@ -89,6 +92,7 @@ class WorkerRun:
             timeout = self._stop_timeout
         self.stop_deadline = min(self.stop_deadline, monotonic() + timeout)
         self._scheduler.is_stopping = True
+        self.stop_flag.set()
         with suppress(RuntimeError):  # the loop is closed
             self.loop.call_soon_threadsafe(self._stop_requested.set)
             self.loop.call_soon_threadsafe(self.loop.call_later, timeout, self._stop_timed_out.set)

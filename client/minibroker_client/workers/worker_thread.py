@@ -35,6 +35,7 @@ class WorkerThread:
         finally:
             self.ready.set()
             self.ended.set()
+            self._worker_run.stop_flag.set()
 
     def join(self, timeout: float | None = None) -> None:
         """Wait for the thread, but not for a handler that outlasts the stop timeout."""
@@ -45,6 +46,8 @@ class WorkerThread:
         """Start the thread, wait for `ready` or `ended`, and raise the worker's error."""
         self._thread.start()
         try:
+            if event is self.ended:
+                self._worker_run.stop_flag.wait()
             self._wait(event)
         except BaseException:
             self._worker_run.request_stop()

@@ -14,6 +14,7 @@ from minibroker import Properties
 from minibroker_client import Exchange, Queue, Worker, aio, binding
 from minibroker_client.exceptions import AccessRefused, PreconditionFailed
 from minibroker_client.workers.options import ConnectionOptions
+from minibroker_client.workers.worker_thread import WorkerThread
 
 from ...support.servers.kinds import create_server
 from ...support.waiting import TIMEOUT, async_wait_until, wait_until
@@ -356,3 +357,15 @@ def test_worker_waits_for_the_suspended_broker_of_a_shared_directory(tmp_path, p
         wait_until(lambda: worker.healthy or run.done())
         worker.stop()
         run.result(TIMEOUT)
+
+
+def test_run_does_not_poll_before_a_stop(broker, channel, monkeypatch):
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, 1)
+    worker, polls, wait = Worker(broker), [], WorkerThread._wait
+    worker.handler("jobs")(lambda _: worker.stop())
+    monkeypatch.setattr(
+        WorkerThread, "_wait", lambda *a: (polls.append(worker._run.is_stopping), wait(*a))[1]
+    )
+    worker.run()
+    assert polls == [True]
