@@ -35,6 +35,23 @@ class SendBudget(Protocol):
 
 
 @runtime_checkable
+class WakeCallbacks(Protocol):
+    """A connection to an in-process broker, which reports its input through a callback."""
+
+    def add_wake_callback(self, wake: Callable[[], None]) -> None:
+        """Register `wake` to be called when an event may have arrived."""
+
+
+@runtime_checkable
+class Selectable(Protocol):
+    """A connection whose input arrives on one socket."""
+
+    def idle_wait(self) -> tuple[int, float]:
+        """Return the descriptor to wait on, and the seconds until `drain` is due without input."""
+        ...
+
+
+@runtime_checkable
 class NackReasons(Protocol):
     """A channel that can distinguish a permanent nack from a temporary one."""
 

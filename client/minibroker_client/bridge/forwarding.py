@@ -20,6 +20,7 @@ from ..transport import is_end
 from ..transport.base import Delivery
 from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
 from .health import Health
+from .idle import IdleWait
 from .link import BridgeLink, Policy
 from .source_queue import SourceQueue
 from .transforms import (
@@ -35,7 +36,7 @@ from .window import SendWindow, TokenBucket
 
 logger = logging.getLogger("minibroker_client.bridge")
 POLL_INTERVAL = 0.1
-"""The longest wait, in seconds, between checks for a stop request."""
+"""Seconds between checks for a stop request, unless the link can use its `IdleWait`."""
 DRAIN_TIMEOUT = 2.5
 """Seconds to wait for outstanding confirms, when stopping and after a nack."""
 STOP_TIMEOUT = 3.2
@@ -51,7 +52,7 @@ MIN_BANDWIDTH = 1 << 10
 time that the data in flight takes at this rate.
 """
 IDLE_LAG_INTERVAL = 10.0
-"""The minimum interval, in seconds, between lag measurements of an idle remote source."""
+"""The minimum interval, in seconds, between lag measurements of an idle link."""
 STALL_THRESHOLD = 12.0
 """Seconds that a call to a backend target may block before `health` reports no answer."""
 MIN_BACKOFF, MAX_BACKOFF = 0.01, 3600.0
@@ -81,6 +82,9 @@ class Forwarder:
         """The health as of the last `_report_health` call. It is replaced, never modified."""
         self._clock = clock
         self._stopping = threading.Event()
+        self._idle = IdleWait()
+        self._is_quiet = False
+        """Whether a poll interval has passed without a delivery on the current connections."""
         self._source = SourceEnd(link)
         self._held = UnsettledMessages(in_order=link.confirm_window == 1)
         self._suspect = PoisonMessageDetector()
@@ -130,6 +134,7 @@ class Forwarder:
         """Ask `run` to return, after a short wait for outstanding confirms. Does not block."""
         if not self._stopping.is_set():
             self._stopping.set()
+            self._idle.interrupt()
             self._timer.start()
 
     def _abort(self) -> None:
@@ -165,6 +170,7 @@ class Forwarder:
             if self._target.unconfirmed:
                 self._target.abort()
             self._target.shut_down()
+            self._idle.close()
             self._timer.cancel()
             self.ended.set()
 
@@ -178,7 +184,7 @@ class Forwarder:
             target.open()
             self._window = SendWindow(target.round_trip_time)
         source.consume()
-        self._is_first_delivery = True
+        self._is_first_delivery, self._is_quiet = True, False
         if not self._held.size:
             self._health._set_state("running")
             if self._logged == "failure":
@@ -250,6 +256,8 @@ class Forwarder:
     def _hold_inbox(self, now: float) -> None:
         held, source, queue = self._held, self._source, self._source_queue
         inbox = source.inbox
+        if inbox:
+            self._is_quiet = False
         while inbox:
             delivery = inbox.popleft()
             info = queue.take_info(delivery, now)
@@ -386,7 +394,7 @@ class Forwarder:
             raise EndFailed(self._target, TimeoutError(text))
 
     def _wait_for_work(self) -> None:
-        """Wait briefly for a confirm, a rate-limit token or a delivery, as the link needs."""
+        """Wait for a confirm, a rate-limit token or a delivery, as the link needs."""
         missing = self._target.unconfirmed
         if missing:
             full = missing >= self.link.confirm_window or self._window.is_full
@@ -396,21 +404,36 @@ class Forwarder:
         # and every held message is set aside for retry
         elif self._held.size >= self.link.held_bytes:
             self._stopping.wait(POLL_INTERVAL)
-        else:
+        elif not (self._is_quiet and not self._held.size and self._sleep()):
             self._target.check_alive()
             self._source.wait(POLL_INTERVAL)
-            if not self._source.inbox:  # both ends work, although there is nothing to confirm
+            self._is_quiet = not self._source.inbox
+            if self._is_quiet:  # both ends work, although there is nothing to confirm
                 self._backoff.reset()
+
+    def _sleep(self) -> bool:
+        """Wait for input or the next lag measurement. Return `False` if an end must be polled."""
+        due = min(self._measured_at + self._lag_interval, self._clock() + IDLE_LAG_INTERVAL)
+        ends = self._source.transport, self._target.transport
+        if self._source.unread or not self._idle.wait(ends, max(0, due - self._clock())):
+            return False
+        # A delivery ends the wait at once, unless the process was suspended.
+        if (now := self._clock()) < due + 1:
+            clock = self._source_queue.clock
+            clock.drained_at = max(clock.drained_at, now - POLL_INTERVAL)
+        return True
+
+    @property
+    def _lag_interval(self) -> float:
+        health = self._health
+        idle = health.state == "running" and not health.lag and not self._held.size
+        return max(self.link.lag_interval, IDLE_LAG_INTERVAL if idle else 0)
 
     def _measure(self) -> None:
         """Update `health.aside`, and `health.lag` if a measurement is due."""
         now, health = self._clock(), self._health
         health.aside = self._held.aside
-        interval = self.link.lag_interval
-        idle = health.state == "running" and not health.lag and not self._held.size
-        if idle and self._source.is_remote:
-            interval = max(interval, IDLE_LAG_INTERVAL)
-        if now - self._measured_at < interval:
+        if now - self._measured_at < self._lag_interval:
             return
         waiting = self._source.lag()
         if waiting is not None:

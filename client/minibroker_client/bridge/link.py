@@ -245,7 +245,9 @@ class BridgeLink:
     jitter: float = 0.5
     """The fraction of each retry delay that is randomized, from 0 to 1."""
     lag_interval: float = 1
-    """Seconds between measurements of the lag, the number of messages waiting at the source."""
+    """Seconds between measurements of the lag, the number of messages waiting at the source. An
+    idle link measures it at most every 10 seconds.
+    """
     source_options: Mapping[str, Any] = field(default_factory=dict)
     """The `transport_options` for the connection to the source."""
     target_options: Mapping[str, Any] = field(default_factory=dict)

@@ -11,7 +11,7 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import ceil
 from typing import TypeVar
@@ -103,14 +103,19 @@ def readable(file: int) -> bool:
     return _waiter(file).is_readable()
 
 
-def _wait_for_any(*files: int) -> bool:
+def wait_for_any(files: Sequence[int], seconds: float | None = None) -> bool:
+    """Return whether one of the descriptors becomes readable in time (`None`: no limit).
+
+    On Windows, shutting down a socket does not end the wait, so it lasts at most `MAX_WAIT`.
+    """
+    if sys.platform == "win32" and (seconds is None or seconds > MAX_WAIT):
+        seconds = MAX_WAIT
     if not hasattr(select, "poll"):
-        # On Windows, shutting down a socket does not end the wait.
-        return any(select.select(files, [], [], MAX_WAIT if sys.platform == "win32" else None))
+        return any(select.select(files, [], [], seconds))
     poll = select.poll()
     for file in files:
         poll.register(file, select.POLLIN)
-    return bool(poll.poll())
+    return bool(poll.poll(None if seconds is None else ceil(seconds * 1000)))
 
 
 class _TLSCalls:
@@ -177,6 +182,10 @@ class NonBlockingSocket:
         self._ended = False
         """Whether `interrupt` was called on Windows, where a shutdown does not end a wait."""
 
+    def fileno(self) -> int:
+        """Return the socket's descriptor, or -1 after it was closed."""
+        return self._socket.fileno()
+
     def read(self, into: list[bytes]) -> None:
         """Append any available data to `into`, or `b""` if the peer has closed the connection.
 
@@ -229,7 +238,7 @@ class NonBlockingSocket:
         self._waiting.append(None)
         try:
             while not (self._closing or self._ended):
-                if _wait_for_any(self._socket.fileno(), interrupt):
+                if wait_for_any((self._socket.fileno(), interrupt)):
                     break
         finally:
             self._waiting.pop()

@@ -218,6 +218,10 @@ class SocketConnection:
         )
         self._wire.interrupt()
 
+    def idle_wait(self) -> tuple[int, float]:
+        """Return the descriptor to wait on, and the seconds until `drain` is due without input."""
+        return self._wire.fileno(), 0 if self.has_events() else FOREVER
+
     # -- Called by `event_sources.SocketSource`
 
     def has_events(self) -> bool:

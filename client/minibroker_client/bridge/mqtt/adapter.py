@@ -309,6 +309,10 @@ class MqttConnection:
                 raise TimeoutError("no packet was received in time")
         self._channel.dispatch()
 
+    def idle_wait(self) -> tuple[int, float]:
+        """Return the descriptor to wait on, and the seconds until `drain` is due without input."""
+        return self._client.idle_wait()
+
     def heartbeat_check(self) -> None:
         """Do nothing, because `drain` keeps the connection alive."""
 

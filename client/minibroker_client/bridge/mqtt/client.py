@@ -12,6 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 from typing import Any, Literal
 
 from minibroker.wire import mqtt
@@ -115,6 +116,12 @@ class LivenessMonitor:
             self._pinged_at = now
             return "ask"
         return "lost" if now - self._pinged_at >= self._interval else ""
+
+    @property
+    def due_at(self) -> float:
+        """The time at which `check` has something to report, unless there is activity first."""
+        since = self._last_activity if self._pinged_at is None else self._pinged_at
+        return since + self._interval if self._interval else inf
 
     def idle_time(self, now: float) -> float:
         """Return the seconds since the last activity."""
@@ -247,6 +254,13 @@ class MqttClient:
         if self._events == before:
             self._ensure_open()
         return self._events > before
+
+    def idle_wait(self) -> tuple[int, float]:
+        """Return the descriptor to wait on, and the seconds until `pump` is due without input."""
+        now = time.monotonic()
+        ping_at = self._sent_at + self._keepalive / 2 if self._keepalive else inf
+        due = min(ping_at, self.liveness.due_at, now + POLL_INTERVAL if self._send_buffer else inf)
+        return self._wire.fileno(), 0 if self.messages or self._lost else max(0, due - now)
 
     def keep_alive(self) -> None:
         """Keep the connection alive while the caller dispatches no messages. Does not block.

@@ -1,0 +1,56 @@
+"""The wait of an idle link, which ends on input from either of its ends, or on a stop request."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from ..transport.base import Connection as TransportConnection
+from ..transport.nonblocking import wait_for_any
+from ..transport.wakeups import SocketWakeup
+from .extensions import Selectable, WakeCallbacks, extension_of
+
+
+class IdleWait:
+    """Waits for several connections at once. Only `interrupt` may be called from another thread."""
+
+    def __init__(self) -> None:
+        self._wakeup: SocketWakeup | None = None
+        self._watched: Sequence[TransportConnection] = ()
+
+    def wait(self, connections: Sequence[TransportConnection], seconds: float) -> bool:
+        """Wait up to `seconds` until a connection may have input. Drain them all between calls.
+
+        Returns:
+            `False`, without waiting, if a connection cannot report its input and must be polled.
+        """
+        local = [extension_of(each, WakeCallbacks) for each in connections]
+        remote = [extension_of(each, Selectable) for each in connections]
+        if any(pair == (None, None) for pair in zip(local, remote, strict=True)):
+            return False
+        try:
+            wakeup = self._wakeup = self._wakeup or SocketWakeup()
+        except OSError:  # no descriptor is left
+            return False
+        if connections != self._watched:
+            for each in local:
+                if each is not None and each not in self._watched:
+                    each.add_wake_callback(wakeup.set)
+            self._watched = connections
+            return True  # earlier input and an earlier `interrupt` have not set the wake-up
+        sockets = [each.idle_wait() for each in remote if each is not None]
+        seconds = min([seconds, *(limit for _, limit in sockets)])
+        with suppress(OSError, ValueError):  # a socket was closed, which `drain` reports
+            wait_for_any([wakeup.fileno(), *(file for file, _ in sockets)], seconds)
+        wakeup.clear()
+        return True
+
+    def interrupt(self) -> None:
+        """End the current or the next wait."""
+        if self._wakeup is not None:
+            self._wakeup.set()
+
+    def close(self) -> None:
+        """Release the wake-up's sockets."""
+        if self._wakeup is not None:
+            self._wakeup.close()
