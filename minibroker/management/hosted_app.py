@@ -24,8 +24,9 @@ from ..server.settings import ServerSettings
 from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
 
 if TYPE_CHECKING:
-    import uvicorn
     from starlette.types import ASGIApp
+
+    from .http_server import HttpServer
 
 
 BEAT_INTERVAL = 5.0
@@ -94,7 +95,7 @@ class HostedApp:
         self._broker = broker
         if broker is not None:
             broker._listeners += self.listeners
-        self._server: uvicorn.Server | None = None
+        self._server: HttpServer | None = None
         self._closing = False
         """Whether the server is closed or closing."""
         self._waker, self._woken = socket.socketpair()
@@ -133,11 +134,12 @@ class HostedApp:
         from .http_server import HttpServer  # noqa: PLC0415 -- an optional dependency
 
         self._server = HttpServer(self._make(), self._settings.handshake_timeout, self._tls)
-        self._server.should_exit = self._closing
+        if self._closing:
+            self._server.stop()
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self._serve_until_closed(self._server))
 
-    async def _serve_until_closed(self, server: uvicorn.Server) -> None:
+    async def _serve_until_closed(self, server: HttpServer) -> None:
         beating = asyncio.create_task(self._beat_periodically())
         try:
             await server.serve(sockets=self._sockets)
@@ -153,7 +155,7 @@ class HostedApp:
         """Stop the server and wait for its thread to finish. Closing again has no effect."""
         self._closing = True
         if self._server is not None:
-            self._server.should_exit = True
+            self._server.stop()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             if self._server is None:
                 self._waker.send(b"x")

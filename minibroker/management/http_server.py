@@ -6,11 +6,14 @@ import asyncio
 import logging
 import socket
 import ssl
+from contextlib import suppress
+from email.utils import formatdate
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
 
 from .http_connections import MAX_HEAD, MAX_WEBSOCKET_MESSAGE, HttpConnections, supervised
 
@@ -19,6 +22,19 @@ if TYPE_CHECKING:
 
 CLOSE_TIMEOUT = 1
 """Seconds that requests in progress get to finish at shutdown."""
+
+
+class _State(ServerState):
+    """Computes the `Date` header for each response. uvicorn would refresh it with a timer."""
+
+    @property
+    def default_headers(self) -> list[tuple[bytes, bytes]]:
+        """The headers of every response."""
+        return [(b"date", formatdate(usegmt=True).encode())]
+
+    @default_headers.setter
+    def default_headers(self, _: list[tuple[bytes, bytes]]) -> None:
+        pass
 
 
 class HttpServer(uvicorn.Server):
@@ -45,6 +61,22 @@ class HttpServer(uvicorn.Server):
         super().__init__(config)
         self._timeout = timeout
         self._tls = tls
+        self.server_state = _State()
+        self._exit = asyncio.Event()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def main_loop(self) -> None:
+        """Wait for `stop`. uvicorn's own loop checks `should_exit` ten times per second."""
+        self._loop = asyncio.get_running_loop()
+        if not self.should_exit:
+            await self._exit.wait()
+
+    def stop(self) -> None:
+        """Make `serve` shut down and return. Any thread may call this."""
+        self.should_exit = True
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._exit.set)
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start accepting clients on the listening sockets."""

@@ -142,3 +142,14 @@ def test_it_responds_in_a_process_with_more_than_a_thousand_open_files():
             pytest.skip("a process may not have so many here")
         with serve(broker, "127.0.0.1", 0) as api:
             assert ApiClient(api.url).get("/version")
+
+
+def test_date_header_is_current_without_a_periodic_timer(monkeypatch):
+    ticks, dates = [], iter(["Monday", "Tuesday"])
+    monkeypatch.setattr("uvicorn.Server.on_tick", lambda *_: ticks.append(None))
+    monkeypatch.setattr("minibroker.management.http_server.formatdate", lambda **_: next(dates))
+    with Broker() as broker, serve(broker, "127.0.0.1", 0) as api:
+        for expected in ("Monday", "Tuesday"):
+            with urlopen(api.url) as response:
+                assert response.headers["date"] == expected
+    assert not ticks
