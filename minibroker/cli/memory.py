@@ -11,6 +11,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from time import process_time
 
 from ..common.process_memory import (
     ADDRESS_SPACE,
@@ -18,6 +19,7 @@ from ..common.process_memory import (
     available_memory,
     release_free_memory,
     use_one_malloc_arena,
+    wait_for_cpu_time,
 )
 from ..common.real_time import monotonic
 from ..model.alarm import SMALL_BACKLOG
@@ -73,16 +75,11 @@ class MemoryLimit:
             watcher = MemoryWatcher(model, limit, available.size, meter.read)
             watcher.check()
             self._baseline = watcher.alarm.used
-            stopping = threading.Event()
-            thread = threading.Thread(
-                target=watcher.run, args=(stopping,), name="minibroker-memory", daemon=True
-            )
-            thread.start()
+            threading.Thread(target=watcher.run, name="minibroker-memory", daemon=True).start()
             try:
                 yield
             finally:
-                stopping.set()
-                thread.join()
+                watcher.stop()
 
     def log(self) -> None:
         """Log the limit, and warn if the process has no room below it."""
@@ -132,20 +129,32 @@ class MemoryWatcher:
         self._now = now
         self._next_review = now()
         self._backlog = 0
+        self._stopping = threading.Event()
+        self._checking = threading.Lock()
         with model.lock:
             self.alarm = model.limit_process(limit, ceiling=max(limit, (limit + available) // 2))
 
-    def run(self, stopping: threading.Event) -> None:
-        """Measure repeatedly until `stopping` is set.
+    def run(self) -> None:
+        """Measure repeatedly until `stop` is called, but not while the process is idle.
 
         This needs its own thread: one event-loop iteration can read many megabytes.
         """
-        interval = MIN_INTERVAL
-        while not stopping.wait(interval):
+        interval, checked_at = MIN_INTERVAL, -MIN_INTERVAL
+        while not self._stopping.wait(interval):
+            unused = checked_at + MIN_INTERVAL - process_time()
+            if unused > 0 and not self.alarm.active:
+                wait_for_cpu_time(unused)
+            checked_at = process_time()
             try:
-                interval = self.check()
+                with self._checking:
+                    interval = 0 if self._stopping.is_set() else self.check()
             except Exception as error:  # noqa: BLE001 -- reported, and the limit must stay in force
                 self._model.on_error("checking the memory limit", error)
+
+    def stop(self) -> None:
+        """End the measurements. The thread may exit a few milliseconds of CPU time later."""
+        with self._checking:
+            self._stopping.set()
 
     def check(self) -> float:
         """Measure once and update the alarm. Returns the seconds until the next check is due."""

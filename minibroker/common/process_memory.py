@@ -6,11 +6,14 @@ import os
 import re
 import struct
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
+
+from .green import patches_threads
 
 RAM = "RAM"
 CGROUP = "cgroup limit"
@@ -157,6 +160,18 @@ def use_one_malloc_arena() -> None:
     _glibc_function("mallopt")(M_ARENA_MAX, 1)
 
 
+def wait_for_cpu_time(seconds: float) -> None:
+    """Block until this process has used `seconds` (below 1) more CPU time, if Linux can report it.
+
+    A process that does not run cannot allocate memory. The wait cannot be interrupted.
+    """
+    # The layout of `timespec` varies on other 32-bit systems.
+    has_known_layout = sys.maxsize > 1 << 32 or _glibc_function("gnu_get_libc_version")()
+    if sys.platform == "linux" and has_known_layout and not patches_threads():
+        duration = struct.pack("ll", 0, round(seconds * 1e9))
+        _glibc_function("clock_nanosleep")(time.CLOCK_PROCESS_CPUTIME_ID, 0, duration, None)
+
+
 def _glibc_function(name: str) -> Callable[..., object]:
     if sys.platform == "linux":
         with suppress(ImportError, OSError, AttributeError):
@@ -168,7 +183,7 @@ def _glibc_function(name: str) -> Callable[..., object]:
 @cache
 def _library() -> Any:
     """Return the C library, or kernel32 on Windows."""
-    import ctypes  # noqa: PLC0415 -- takes milliseconds, and most Linux servers never need it
+    import ctypes  # noqa: PLC0415 -- takes milliseconds, which would delay the start
 
     return ctypes.CDLL("kernel32" if sys.platform == "win32" else None)
 

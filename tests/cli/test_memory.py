@@ -1,6 +1,8 @@
 """The memory limit of `minibroker serve`, which by default applies to the whole process."""
 
 import logging
+import threading
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -11,6 +13,8 @@ from minibroker.cli.memory import MAX_INTERVAL, MemoryLimit, MemoryWatcher
 from minibroker.common.process_memory import CGROUP, Available
 from minibroker.errors import PreconditionFailed, PublisherBlocked
 from minibroker.testing import TestBroker
+
+from ..support.waiting import TIMEOUT
 
 MB = 1_000_000
 AVAILABLE, LIMIT, CEILING = 10 * MB, 6 * MB, 8 * MB
@@ -186,3 +190,23 @@ def test_the_setting_selects_the_kind_of_limit(
         assert (model.alarm and model.alarm.limit) == limit
         resolved.log()
     assert logged in caplog.text
+
+
+@pytest.mark.parametrize(("size", "sleeps"), [(0, True), (AVAILABLE, False)])
+def test_idle_process_is_measured_only_during_an_alarm(process, monkeypatch, size, sleeps):
+    waits, intervals = [], []
+    monkeypatch.setattr(memory, "process_time", lambda: 1.0)
+    monkeypatch.setattr(memory, "wait_for_cpu_time", waits.append)
+    stopping = process.watcher._stopping
+    monkeypatch.setattr(stopping, "wait", lambda each: intervals.append(each) or len(intervals) > 2)
+    process.size = size
+    process.watcher.run()
+    assert waits == [pytest.approx(memory.MIN_INTERVAL)] * sleeps
+
+
+def test_wait_for_cpu_time_ends_when_another_thread_computes():
+    thread = threading.Thread(target=memory.wait_for_cpu_time, args=[0.001], daemon=True)
+    thread.start()
+    end = time.monotonic() + TIMEOUT
+    while thread.is_alive():
+        assert time.monotonic() < end
