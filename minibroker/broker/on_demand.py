@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import signal
 from contextlib import suppress
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Any
 
 from ..common.descriptors import raise_open_file_limit
-from ..common.green import new_queue
+from ..common.stop_flag import StopFlag
 from ..server.hosting import HostedServer
 from ..server.listener import Server
 from ..server.settings import ServerSettings
@@ -22,7 +22,7 @@ from .broker import Broker
 from .sharing import new_listener
 
 CHECK_INTERVAL = 1.0
-"""Seconds between checks for clients. The broker exits after a whole interval without any."""
+"""The broker exits after this many seconds without any client."""
 MAX_LOG_SIZE = 1 << 20
 """The size in bytes at which the log file is emptied."""
 logger = logging.getLogger("minibroker.broker")
@@ -33,8 +33,7 @@ class OnDemandBroker:
 
     def __init__(self, directory: Path, lock: ServingLock, options: dict[str, Any]) -> None:
         """Open the directory and accept clients. `options` are arguments for `Broker`."""
-        self._stop_requests: SimpleQueue[None] = new_queue()
-        """A queue, because unlike an event it can be used from a signal handler."""
+        self._stopping = StopFlag()
         self._accepted = -1
         """The number of accepted clients at the last check, or -1 if any was connected."""
         log_file = _LogFile(directory / LOG_FILE)
@@ -43,13 +42,13 @@ class OnDemandBroker:
             format="%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s",
         )
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: self._request_stop())
+            signal.signal(number, lambda *_: self._stopping.set())
         raise_open_file_limit()
         for name, value in remaining_limits().items():
             logger.warning("the broker process has inherited the hard limit %s=%d", name, value)
         self._broker = Broker(data=directory, **options)
         self._lock = lock
-        self._listener = new_listener(self._broker, self._request_stop)
+        self._listener = new_listener(self._broker, self._stopping.set)
         self._owns_directory = self._listener.address.owns_directory
         log_file.addFilter(lambda _: self._owns_directory())
         try:
@@ -59,15 +58,13 @@ class OnDemandBroker:
             raise
         self._broker.on_close(self._server.close)
 
-    def _request_stop(self) -> None:
-        self._stop_requests.put(None)
-
     def run(self) -> None:
         """Serve until the broker is idle or asked to stop, then close it."""
-        while self._owns_directory() and not self._server._call_in_loop(self._close_if_idle):
-            with suppress(Empty):
-                self._stop_requests.get(timeout=CHECK_INTERVAL)
-                break
+        watching = self._server._call_in_loop(
+            lambda server: asyncio.create_task(self._stop_when_idle(server))
+        )
+        self._stopping.wait()
+        self._server.call_soon(lambda _: watching.cancel())
         # After `rm -r`, the path may belong to another broker, which a checkpoint would corrupt.
         if self._owns_directory():
             try:
@@ -76,7 +73,17 @@ class OnDemandBroker:
                 logger.exception("closing the broker failed")
             self._lock.release()
 
-    def _close_if_idle(self, _: Server) -> bool:
+    async def _stop_when_idle(self, server: Server) -> None:
+        try:
+            while not self._close_if_idle():
+                await asyncio.sleep(CHECK_INTERVAL)
+                if server.connections:
+                    self._accepted = -1
+                    await server.empty.wait()
+        finally:
+            self._stopping.set()
+
+    def _close_if_idle(self) -> bool:
         """Stop accepting clients if there has been none since the previous check."""
         listener, before = self._listener, self._accepted
         self._accepted = listener.accepted if listener.is_idle else -1

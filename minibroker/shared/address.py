@@ -57,6 +57,12 @@ class PublishedAddress:
             any(map(self._is_intact, (LOCK_FILE, STORAGE_LOCK_FILE))) or self._has_storage()
         )
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether `restore` has nothing to do until a file is deleted."""
+        names = LOCK_FILE, STORAGE_LOCK_FILE, self._file
+        return all(map(self._is_intact, names)) and not self._file.startswith(PORT_PREFIX)
+
     def publish(self) -> socket.socket:
         """Return a new listening socket whose address is in the directory. Raises `OSError`."""
         remove_endpoints(self._directory)

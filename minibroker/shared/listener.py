@@ -9,6 +9,7 @@ import secrets
 import socket
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from threading import Thread
 from typing import Any, Protocol
@@ -21,6 +22,7 @@ from ..server.settings import ServerSettings
 from . import handshake
 from .address import PublishedAddress
 from .backup import send_snapshot
+from .deletions import DeletionWatch
 from .files import create_file, remove_file
 
 MAX_HANDSHAKES = 256
@@ -29,6 +31,10 @@ DISCONNECT_WAIT = 0.2
 """Seconds that a request to stop waits for clients that may have just disconnected."""
 RESTORE_INTERVAL = 0.5
 """Seconds between checks for deleted files. A file is restored at the second check."""
+WATCHED_INTERVAL = 5.0
+"""Seconds between those checks while the system reports deletions. It does not report all causes,
+such as a renamed parent directory.
+"""
 logger = logging.getLogger("minibroker.server")
 
 
@@ -105,6 +111,7 @@ class DirectoryListener:
         self._undeleted_proofs: set[Path] = set()
         """The proof files that have a receipt."""
         self._restore_error = ""
+        self._watch: DeletionWatch | None = None
         self.address = PublishedAddress(
             directory, lambda: storage is not None and storage.directory_is_in_place()
         )
@@ -125,9 +132,30 @@ class DirectoryListener:
         self._accepting = self._start(self._accept(sock))
         self._accepting.add_done_callback(lambda _: sock.close())
 
-    def _check_files(self) -> None:
+    def _check_files(self, may_sleep: bool = True) -> None:
+        """Restore deleted files, and schedule the next check."""
+        self._timer.cancel()
+        if self._watch is not None:
+            self._watch.reset()
+        interval = WATCHED_INTERVAL if may_sleep and self._watch_deletions() else RESTORE_INTERVAL
+        self._timer = self._server.loop.call_later(interval, self._check_files)
+        if self._on_stop is not None and not self.address.owns_directory():
+            self._on_stop()
+        self._restore_files()
+
+    def _watch_deletions(self) -> bool:
+        """Have the next deletion start a check. Returns `False` if polling is required."""
+        try:
+            self._watch = self._watch or DeletionWatch(self._directory, self._server.loop)
+        except OSError:
+            return False
+        if not self.address.is_complete:  # restoring a file requires a pause between two checks
+            return False
+        self._watch.notify(partial(self._check_files, may_sleep=False))
+        return True
+
+    def _restore_files(self) -> None:
         """Restore deleted files, and delete the receipts of completed handshakes."""
-        self._timer = self._server.loop.call_later(RESTORE_INTERVAL, self._check_files)
         for proof in [each for each in self._undeleted_proofs if not os.path.lexists(each)]:
             self._undeleted_proofs.remove(proof)
             remove_file(handshake.receipt_path(proof))
@@ -287,6 +315,8 @@ class DirectoryListener:
             return
         self.sockets = ()
         self._timer.cancel()
+        if self._watch is not None:
+            self._watch.close()
         for task in (self._accepting, *self._handshakes):
             task.cancel()
         if self._http_api is not None:

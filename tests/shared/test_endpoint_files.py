@@ -3,12 +3,14 @@
 import errno
 import os
 import shutil
+import sys
 
 import pytest
 
 from minibroker import Broker, shared
 from minibroker.shared import listener
 from minibroker.shared.address import PublishedAddress
+from minibroker.shared.deletions import DeletionWatch
 from minibroker.shared.files import PORT_FILE, is_served, read_port, remove_endpoints
 from minibroker.storage.segments.lock import DirectoryLock
 
@@ -91,3 +93,18 @@ def test_the_port_is_published_on_a_full_disk(address, directory, monkeypatch):
     assert (directory / PORT_FILE).read_text() == str(port)
     address.withdraw()
     assert shared_files(directory) == ["shared.lock"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has inotify")
+def test_idle_listener_is_notified_of_a_deletion_instead_of_polling(directory, monkeypatch):
+    monkeypatch.setattr(listener, "RESTORE_INTERVAL", 0.002)
+    monkeypatch.setattr(listener, "WATCHED_INTERVAL", 10 * TIMEOUT)
+    sleeps, notify = [], DeletionWatch.notify
+    monkeypatch.setattr(DeletionWatch, "notify", lambda *a: sleeps.append(notify(*a)))
+    with Broker(data=directory, fsync="never") as broker:
+        broker.share()
+        before = shared_files(directory)
+        wait_until(lambda: sleeps)
+        (directory / "shared.lock").unlink()
+        wait_until(lambda: len(sleeps) > 1)
+        assert (len(sleeps), shared_files(directory)) == (2, before)
