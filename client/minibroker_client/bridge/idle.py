@@ -33,8 +33,8 @@ class IdleWait:
         except OSError:  # no descriptor is left
             return False
         if connections != self._watched:
-            for each in local:
-                if each is not None and each not in self._watched:
+            for connection, each in zip(connections, local, strict=True):
+                if each is not None and connection not in self._watched:
                     each.add_wake_callback(wakeup.set)
             self._watched = connections
             return True  # earlier input and an earlier `interrupt` have not set the wake-up
