@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from minibroker.model.queues import Stream
@@ -71,7 +72,8 @@ class ContentsReader:
         }
         exchange = vhost.exchanges.get(LATER)
         if exchange is not None:
-            waiting = [int(message.body.split()[0]) for _, _, message in exchange.all_held()]
+            with self._reading():
+                waiting = [int(message.body.split()[0]) for _, _, message in exchange.all_held()]
             observed[LATER] = Contents((), frozenset(), tuple(waiting))
         return observed
 
@@ -115,10 +117,15 @@ class ContentsReader:
         return [known[seq] for seq in page.seqs]
 
     def _load(self, queue: BaseQueue, page: Page) -> None:
-        self._files.quiet = True
-        try:
+        with self._reading():
             for entry in queue.store.load(page):
                 self._numbers[queue][entry.seq] = self._seen(entry)
+
+    @contextmanager
+    def _reading(self):
+        self._files.quiet = True
+        try:
+            yield
             # The broker has to open the file itself, which may fail.
             self.broker._durability.committer.log._readers.close()
         finally:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from minibroker.common import time_slices
-from minibroker.storage.commit import durability
+from minibroker.storage.commit import durability, pacing
 from minibroker.storage.commit.committer import Committer
 
 if TYPE_CHECKING:
@@ -175,12 +175,13 @@ class Scheduler:
         numbers = patch.object(secrets, "token_bytes", secret.randbytes)
         sleeping = SimpleNamespace(sleep=self.sleep)
         clock = patch.multiple(time_slices, monotonic=self.work, time=sleeping)
+        paced = patch.multiple(pacing, monotonic=self.work, time=sleeping)
         for module in users:
             module.threading = self
         gc.collect(0)
         gc.disable()
         try:
-            with timed, names, numbers, clock:
+            with timed, names, numbers, clock, paced:
                 yield
         finally:
             gc.enable()

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from minibroker.broker import broker
+from minibroker.model.exchanges import schedule
 from minibroker.model.queues import offsets, paged
-from minibroker.storage.journal import journal, restore, state, stores
+from minibroker.storage.commit import compaction
+from minibroker.storage.journal import journal, restore, restore_delayed, state, stores
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,6 +27,10 @@ SIZES = (
     (paged, "PAGE_OUT_BATCH", 2),
     (offsets, "PAGE_ENTRIES", 3),
     (restore, "PAGE_ENTRIES", 3),
+    (schedule, "IN_MEMORY_ENTRIES", 1),
+    (schedule, "PAGE_ENTRIES", 3),
+    (restore_delayed, "PAGE_ENTRIES", 3),
+    (compaction, "MAX_QUEUES_UNDER_LOCK", 0),
     (offsets, "CACHED_PAGES", 2),
     (state, "PRUNE_THRESHOLD", 10),
     (journal, "MAX_STORE_REFS", 3),

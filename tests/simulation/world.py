@@ -337,8 +337,10 @@ class World:
         for each in (client, *self.clients):
             each.drain_events()
             assert not each.waiting, f"{each.name} received no confirm for {each.waiting}"
-        self.broker.sync()
         with self.broker._lock:
+            self.broker.sync()
+            while self.broker._durability.committer.log.unsynced:  # spilled after that commit
+                self.broker.sync()
             assert_usage_counts(self.broker)
             self.files.quiet = True
             self.broker._check()

@@ -21,7 +21,6 @@ from .schedule import HeldMessage, Schedule
 
 if TYPE_CHECKING:
     from ..vhost import VHost
-    from .store import AbstractExchangeStore
 
 X_DELAY = "x-delay"
 MAX_DELAY = 2**32 - 1
@@ -71,10 +70,6 @@ class DelayedExchange(Exchange):
     def held(self) -> int:
         """The number of messages currently held."""
         return self.schedule.count
-
-    def attach_store(self, store: AbstractExchangeStore) -> None:
-        """Persist the messages that are held from now on."""
-        self.store = self.schedule.store = store
 
     def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""

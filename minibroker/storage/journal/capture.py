@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import TypeAlias
 
 from ...model.broker_model import BrokerModel
@@ -46,10 +46,10 @@ class Capture:
         self._is_timed = False
 
     @property
-    def missing(self) -> set[BaseQueue]:
+    def missing(self) -> list[BaseQueue]:
         """The queues that have no valid copy."""
         queues = chain.from_iterable(vhost.queues.values() for vhost in self._model.vhosts.values())
-        return set(queues).difference(self._copies)
+        return list(filterfalse(self._copies.__contains__, queues))
 
     def prepare(self, queue: BaseQueue) -> None:
         """Copy a queue in advance, unless channels have some of its entries."""
@@ -75,7 +75,7 @@ class Capture:
         Call this immediately after taking a batch, so that the result matches the log up to and
         including that batch.
         """
-        model, remaining = self._model, self.missing
+        model, remaining = self._model, set(self.missing)
         for queue in remaining:
             self._copy(queue)
         parts = [_broker_records(model)]

@@ -208,7 +208,7 @@ class Journal(AbstractJournal):
         if isinstance(exchange, DelayedExchange):
             store_id = self.next_store_id
             self.next_store_id += 1
-            DelayedExchangeStore(self, store_id, exchange)
+            DelayedExchangeStore(self, store_id).attach(exchange)
         self.append(journal_records.exchange_added(vhost, exchange, store_id))
 
     def exchange_removed(self, vhost: str, exchange: Exchange) -> None:

@@ -247,7 +247,9 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
     declaration = ExchangeDeclaration(name, kind, True, auto_delete, internal, table)
     exchange = vhost.add_exchange(declaration)
     if number and isinstance(exchange, DelayedExchange):
-        restore_delayed(DelayedExchangeStore(journal, number, exchange), state.stores[number])
+        store = DelayedExchangeStore(journal, number)
+        store.attach(exchange)
+        restore_delayed(store, state.stores[number])
 
 
 def _install_queue(vhost: VHost, declared: QueueState, store: QueueStore[Any]) -> Queue | Stream:

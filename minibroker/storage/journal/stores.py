@@ -368,11 +368,12 @@ class DelayedExchangeStore(BaseStore, AbstractExchangeStore):
 
     __slots__ = ("exchange",)
 
-    def __init__(self, journal: Journal, store_id: int, exchange: DelayedExchange) -> None:
-        """Create the store, and attach it to `exchange`."""
-        super().__init__(journal, store_id)
+    exchange: DelayedExchange
+
+    def attach(self, exchange: DelayedExchange) -> None:
+        """Become the store of an exchange that holds no messages yet."""
         self.exchange = exchange
-        exchange.attach_store(self)
+        exchange.store = exchange.schedule.store = self
 
     @property
     def store(self) -> DelayedExchangeStore:

@@ -8,6 +8,7 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.common import failures
 from minibroker.errors import LogError
+from minibroker.model.exchanges import schedule
 from minibroker.storage.inspection import check, dump, repair
 from minibroker.storage.journal import checkpoint
 from minibroker.storage.segments import record
@@ -33,7 +34,7 @@ def open_broker(files):
 @cache
 def sample_files(with_checkpoint):
     files = FaultyFiles()
-    with open_broker(files) as broker:
+    with open_broker(files) as broker, patch.object(schedule, "IN_MEMORY_ENTRIES", 1):
         channel = declare_everything(broker)
         for priority in range(3):
             properties = Properties(delivery_mode=2, priority=priority, headers={"x-delay": 9})

@@ -184,7 +184,7 @@ def test_compaction_failure_does_not_abort_the_log(
     publish(world, 400)
     before = world.compactor.checkpoint
     if listing is None:
-        monkeypatch.setattr(module, "capture", fail)
+        monkeypatch.setattr(module.Capture, "finish", fail)
     else:
         world.files.fail(listing, {"list"}, code=errno.EMFILE)
     world.committer.commit()
