@@ -203,10 +203,14 @@ class Schedule:
 
     def starting_at(self, start: Key) -> Iterator[HeldMessage]:
         """Yield the messages from a key on, earliest first, until the schedule changes."""
-        for due, arrival in merge(self._order.irange(start), self._paged_keys(start)):
+        for due, arrival in self.keys_from(start):
             message = self.get(arrival)
             assert message is not None
             yield HeldMessage(due, arrival, message)
+
+    def keys_from(self, start: Key) -> Iterator[Key]:
+        """Yield keys without loading messages. Finding the first one examines the earlier pages."""
+        return merge(self._order.irange(start), self._paged_keys(start))
 
     def _paged_keys(self, start: Key) -> Iterator[Key]:
         """Merge the pages. Those that begin after `start` are not examined before their turn."""

@@ -25,10 +25,11 @@ from ....model.queues import BaseQueue
 from ....model.queues.browsing import find
 from ....model.vhost import VHost
 from ....wire.amqp.encoded_properties import for_reading
-from .scanning import BATCH_SIZE, Steps, find_places, staged_entries
+from .scanning import Steps, find_places, staged_entries
 
 MAX_PAGE_BYTES = 2 << 20
 """The maximum size of a page that has more than one job."""
+KEYS_PER_STEP = 1024
 MARK = re.compile(r"(-?[0-9]{1,18})\." * 5 + "(.+)", re.DOTALL)
 
 
@@ -101,15 +102,16 @@ class JobPage:
         start, lookback, order = self._start.position, self._start.lookback, STAGE_ORDER[stage]
         resumes_here = start.holder == timer.name and not lookback
         since = start.due - lookback, start.number if resumes_here else 0
-        while batch := list(islice(timer.held_from(*since), BATCH_SIZE)):
-            for due, arrival, message in batch:
+        while keys := list(islice(timer.schedule.keys_from(since), KEYS_PER_STEP)):
+            for due, arrival in keys:
+                yield
                 if self._end is not None and (due, order, timer.name, arrival) >= self._end:
                     return
-                rest = _time_after(stage, message.routing_key)
-                self._lookback = max(self._lookback, rest)
-                self._add(Position(due + rest, order, timer.name, arrival), message)
+                if (message := timer.schedule.get(arrival)) is not None:
+                    rest = _time_after(stage, message.routing_key)
+                    self._lookback = max(self._lookback, rest)
+                    self._add(Position(due + rest, order, timer.name, arrival), message)
                 since = due, arrival + 1
-            yield
 
     def _read_stage(self, queue: BaseQueue, stage: str) -> Steps[None]:
         for batch in staged_entries(queue):
