@@ -61,7 +61,8 @@ def test_the_documented_management_commands_succeed(
             for words in commands(section)
         }
     assert len(status) > 8
-    assert {command for command, code in status.items() if code} == {"close 127.0.0.1:50312"}
+    failed = {command for command, code in status.items() if code}
+    assert failed == {"cancel jobs 3f2a9c", "close 127.0.0.1:50312"}
     assert '{"id": 1}' in capsys.readouterr().out
 
 

@@ -16,6 +16,7 @@ from ...aio.shells.local import LocalShell
 from ...aio.shells.sockets import SocketShell
 from ...exceptions import ConnectionLost, NotSupported
 from ...transport.model_channel import to_client_error
+from ..execution.threads import DaemonExecutor
 
 if TYPE_CHECKING:
     from minibroker.broker.broker import Broker
@@ -98,11 +99,14 @@ class LocalJobs:
         return [(each.due_at or 0, each.properties, each.body) for each in page.messages], page.next
 
     async def _run(self, queue: str, operation: Callable[[], T]) -> T:
+        executor = DaemonExecutor()  # the default one rejects calls once the main thread has ended
         try:
             self._connection.access.check("read", "queue", queue)
-            result = await asyncio.to_thread(operation)
+            result: T = await asyncio.wrap_future(executor.submit(operation))
         except MiniBrokerError as error:
             raise to_client_error(error, "") from error
+        finally:
+            executor.shutdown(wait=False)
         if self._connection.closed:  # a killed test broker restores an earlier state
             raise ConnectionLost("the connection is closed")
         return result
