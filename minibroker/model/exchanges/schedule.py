@@ -227,7 +227,7 @@ class Schedule:
         head = next(later, None)
         while heap or head:
             if head and (not heap or head[:2] < heap[0][:2]):
-                heappush(heap, (*head[:2], 0, head[2]))
+                heappush(heap, (head[0], head[1], 0, head[2]))
                 head = next(later, None)
             due, arrival, at, page = heappop(heap)
             yield due, arrival

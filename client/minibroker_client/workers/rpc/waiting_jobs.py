@@ -18,7 +18,7 @@ from ..outcomes import application_headers
 from ..sessions import Session
 from .requests import Requests
 
-FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 10_000
+FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 4000
 
 
 class DelayedJob:
