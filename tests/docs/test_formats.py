@@ -29,7 +29,8 @@ def numbers(module: object) -> dict[str, int]:
 def test_log_format_page_matches_the_record_kinds_and_version() -> None:
     text = page("log-format.md")
     rows = {name: int(number) for number, name in ROW.findall(text)}
-    assert rows | {"TIME": kinds.TIME} == numbers(kinds)
+    assert rows | {"TIME": kinds.TIME, "BOOT_TIME": kinds.BOOT_TIME} == numbers(kinds)
+    assert f"Kind {kinds.BOOT_TIME}, BOOT_TIME" in text
     assert f"Kind {kinds.TIME}, TIME" in text
     assert segment.VERSION == checkpoint.VERSION
     assert f"**version {segment.VERSION}** of the segment and checkpoint formats" in text
