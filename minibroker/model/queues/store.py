@@ -65,6 +65,10 @@ class AbstractQueueStore:
         """Load a page's entries. Raises `InternalError` if they cannot be read."""
 
     @abstractmethod
+    def load_matching(self, page: Page, text: bytes) -> list[Entry]:
+        """Load only those entries of a page whose encoded message contains `text`."""
+
+    @abstractmethod
     def body_size(self, page: Page) -> int:
         """Return the total size of a page's bodies. Raises `InternalError` like `load`."""
 

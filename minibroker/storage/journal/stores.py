@@ -268,6 +268,15 @@ class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
             raise _read_error(self.queue, error) from error
         return entries
 
+    def load_matching(self, page: Page, text: bytes) -> list[Entry]:
+        """Load only those entries of a page whose encoded message contains `text`."""
+        try:
+            records = self.journal.log.read(page.positions)
+        except READ_ERRORS as error:
+            raise _read_error(self.queue, error) from error
+        found = [at for at, (_, payload) in enumerate(records) if text in payload]
+        return [entry for at in found for entry in self.load(page.part(at, at + 1))]
+
     def body_size(self, page: Page) -> int:
         """Return the total size of a page's bodies. Raises `InternalError` like `load`."""
         if page.size is None:

@@ -138,3 +138,18 @@ def test_job_in_a_stream_is_not_reported_as_cancelled(broker, rpc):
     for delay in (0, 1):
         rpc.send(stream, 0, delay=delay, message_id="a")
     assert not broker.contents.cancel_job("jobs", "a")
+
+
+@pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 1}, {"x-queue-type": "quorum"}])
+def test_ready_jobs_are_cancelled_anywhere_in_a_paged_backlog(tmp_path, arguments):
+    with Broker(data=tmp_path, clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("jobs", durable=True, arguments=arguments)
+        for number in range(1400):
+            name = "ab" if number % 100 else "a"
+            properties = Properties(delivery_mode=2, priority=number % 3, message_id=name)
+            channel.publish("", "jobs", b"a", properties)
+        broker.sync()
+        channel.nack(channel.get("jobs").entry.tag)
+        assert broker.contents.cancel_job("jobs", "a")
+        assert channel.declare_queue("jobs", passive=True).message_count == 1400 - 14

@@ -63,9 +63,9 @@ class _Search(QueueListener):
                         self.removed += count
                         yield
                 elif holder.name == self._work_queue:
-                    yield from self._remove_from(queued_entries(holder))
+                    yield from self._remove_from(queued_entries(holder, self._encoded_id))
                 else:
-                    yield from self._remove_from(staged_entries(holder))
+                    yield from self._remove_from(staged_entries(holder, self._encoded_id))
                 yield
 
     @contextmanager

@@ -7,8 +7,15 @@ from itertools import islice, takewhile
 from typing import TypeAlias, TypeVar
 
 from ....model.jobs import WaitingPlace, waiting_place
-from ....model.queues import BaseQueue, Entry, QuorumQueue
-from ....model.queues.browsing import BEGINNING, HELD, Cursor, browse_up_to, last_number
+from ....model.queues import BaseQueue, Entry, Queue, QuorumQueue
+from ....model.queues.browsing import (
+    BEGINNING,
+    HELD,
+    Cursor,
+    browse_up_to,
+    last_number,
+    search_ready,
+)
 from ....model.vhost import VHost
 
 T = TypeVar("T")
@@ -35,19 +42,25 @@ def batches(items: Sequence[T], size: int = BATCH_SIZE) -> Iterator[Sequence[T]]
     return (items[start : start + size] for start in range(0, len(items), size))
 
 
-def queued_entries(queue: BaseQueue) -> Iterator[Sequence[Entry]]:
-    """Yield batches of the entries that are ready now, or await a quorum queue's delayed retry."""
+def queued_entries(queue: BaseQueue, text: bytes = b"") -> Iterator[Sequence[Entry]]:
+    """Yield batches of the entries that are ready now, or await a quorum queue's delayed retry.
+
+    Entries whose encoded message lacks `text` may be omitted.
+    """
     if isinstance(queue, QuorumQueue):
         yield from batches(list(queue.delayed))
-    yield from _browse(queue, BEGINNING, HELD)
+    if text and isinstance(queue, Queue):
+        yield from search_ready(queue, text)
+    else:
+        yield from _browse(queue, BEGINNING, HELD)
 
 
-def staged_entries(queue: BaseQueue) -> Iterator[Sequence[Entry]]:
+def staged_entries(queue: BaseQueue, text: bytes = b"") -> Iterator[Sequence[Entry]]:
     """Yield batches of a delay queue's entries, including expired ones that cannot leave yet.
 
     The states are read in the order in which an entry passes through them, so none is missed.
     """
-    yield from queued_entries(queue)
+    yield from queued_entries(queue, text)
     for postponed in batches(list(queue.vhost.dead_letters.postponed)):
         yield [entry for entry, _ in postponed if entry.queue is queue]
     yield from _browse(queue, Cursor(HELD, 0), HELD + 1)
