@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
+from minibroker.common.jobs import Handling, hand_out
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
@@ -29,7 +30,14 @@ from .lifecycle.channel import ChannelLifecycle, ChannelState
 from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.publishes import nack_error
-from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, as_socket_channel, run
+from .lifecycle.steps import (
+    TRANSPORT_ERRORS,
+    ChannelIO,
+    ChannelSource,
+    as_socket_channel,
+    directory_id_of,
+    run,
+)
 from .lifecycle.unavailable import as_unavailable
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .protocol.deadlines import ReplyDeadline
@@ -73,6 +81,7 @@ class Channel:
         "_client",
         "_connection_lifecycle",
         "_consumers",
+        "_directory_id",
         "_in_callback",
         "_lifecycle",
         "_pool",
@@ -217,6 +226,7 @@ class Channel:
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
             raw = self._transport = cast("TransportChannel", lifecycle.transport)
+            self._directory_id = directory_id_of(raw)
             self._window = lifecycle.batch_size or self._client._engine.settings.confirm_window
             self._send = self._choose_send(state)
             if state is _FAILED:
@@ -729,10 +739,16 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
+        if self._directory_id and not no_ack:
+            callback = partial(self._run_as_job, callback)
         consumer = self._lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
         tag = cast("str", consumer.start(self._usable_transport, tag))
         self._lifecycle.consumers.add(tag, consumer, on_cancel)
         return tag
+
+    def _run_as_job(self, callback: Callable[[Delivery], None], delivery: Delivery) -> None:
+        with Handling(self._directory_id):
+            callback(delivery)
 
     def cancel(self, tag: str) -> None:
         """Cancel a consumer. Its unacked messages stay unacked.
@@ -781,6 +797,8 @@ class Channel:
         build = SettledMessage if no_ack else ReceivedMessage
         message = build(fetched.delivery, self)
         message._left = fetched.message_count
+        if self._directory_id:
+            hand_out(message)
         return message
 
     # -- The names used by Kombu and py-amqp. The defaults are py-amqp's too, so declared entities

@@ -9,6 +9,8 @@ from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.jobs import hand_out
+
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .lifecycle.consumers import QUORUM_PREFETCH, has_delivery_limit
@@ -270,6 +272,8 @@ class Consumer:
 
     def _hand_out(self, message: ReceivedMessage) -> ReceivedMessage:
         """Prepare a prefetched message for the application, acking it if auto-ack is emulated."""
+        if self._channel is not None and self._channel._directory_id:
+            hand_out(message)
         consumer = message._delivery.consumer
         ack_on_read = consumer is not None and consumer.tag in self._ack_on_read_tags
         return ack_and_convert(message, SettledMessage) if ack_on_read else message

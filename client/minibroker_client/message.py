@@ -372,6 +372,12 @@ class ReceivedMessage(Message):
         self.channel = channel
         self.delivery_tag = delivery.tag
 
+    def _is_job_of(self, directory_id: str) -> bool:
+        channel = self.channel
+        if channel is None or channel.closed or self.acknowledged:
+            return False
+        return channel._directory_id == directory_id
+
     def _decode(self) -> Any:
         return (
             self._decode_as_sent()

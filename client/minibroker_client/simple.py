@@ -135,9 +135,9 @@ class SimpleBase:
                     return pulled
             timeout = self._start_consuming(timeout)
         message = self._wait(timeout)
-        if not self.consumer._ack_on_read_tags:
+        if not (self.consumer._ack_on_read_tags or self.channel._directory_id):
             return message
-        if timeout is None or self._in_process:
+        if timeout is None or self._in_process or not self.consumer._ack_on_read_tags:
             return self.consumer._hand_out(message)
         token = current_deadline.set(0)  # `ReplyDeadline(0)`, inlined for the hot path
         try:

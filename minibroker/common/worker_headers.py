@@ -4,7 +4,10 @@ The client writes them. The broker reads them for its message history, and to li
 """
 
 import re
+from collections.abc import Mapping
 
+WORKER_TAG_PREFIX = "minibroker-worker-"
+"""Marks a consumer that a busy `Worker` cancels only for a while. The test kit waits for it."""
 RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
 ORIGINAL_QUEUE = "x-original-queue"
 ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
@@ -39,3 +42,11 @@ DELAY_ROUTE = re.compile(r"(?:start|timer)(?:\.\d+m?s)*\.due")
 def is_delay_stage(queue: str, routing_key: str) -> bool:
     """Return whether a message is in a queue because it was sent with a delay."""
     return bool(DELAY_ROUTE.fullmatch(routing_key) and DELAY_STAGE.search(queue))
+
+
+def is_copy_of_failed_job(headers: Mapping[str, object] | None) -> bool:
+    """Return whether a message is a retry, a dead letter or a crash record of a `Worker`.
+
+    This is only for a client or broker from a release that lacks `common.jobs`.
+    """
+    return bool(headers and ORIGINAL_KEY in headers and EXCEPTION_TYPE in headers)

@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any
 
 from ..common import forks
-from ..wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
+from ..wire.amqp.constants import BLOCKED_DETAIL, NO_DEFAULT_CONSUMER_TIMEOUT
 from .conversions import already_closed, amqp, exceptions, pyamqp
 from .kombu_connection import WakeupPipe
 from .shared_socket import SocketTransport
@@ -188,7 +188,9 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
     ) -> None:
         super().__init__(frame_writer=self._locked_frame_writer, **options)
         given = self.client_properties.get("capabilities", {})
-        self.client_properties["capabilities"] = {NO_DEFAULT_CONSUMER_TIMEOUT: True, **given}
+        self.client_properties["capabilities"] = {
+            BLOCKED_DETAIL: True, NO_DEFAULT_CONSUMER_TIMEOUT: True, **given,
+        }  # fmt: skip
         self._dial = dial
         self._state = BrokerState(blocked_timeout)
         self.late_replies: Counter[tuple[int, Any]] = Counter()

@@ -1,7 +1,7 @@
 """Decides whether a publish may proceed during an alarm, or if its message may not fit on the disk.
 
 Unlike RabbitMQ's disk alarm, a full data directory blocks only the messages that it would have to
-store. Workers that free the disk depend on transient control messages and replies.
+store, and admits those that are published while one of its jobs is being handled.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..common.follow_ups import is_retry, is_subtask
-from ..errors import PublisherRefused
+from ..common.jobs import COPY, JOB, PRODUCER, role_in
+from ..common.worker_headers import is_copy_of_failed_job
+from ..errors import PublisherBlocked, PublisherRefused
 from ..wire.properties import PERSISTENT, Properties
 from .commits import RECORD_OVERHEAD
 from .message import build_message
@@ -18,6 +19,11 @@ from .queues.paged import IN_MEMORY_ENTRIES
 
 if TYPE_CHECKING:
     from .channel import Channel
+    from .routing import Route
+
+JOBS_ARE_BLOCKED = (
+    "jobs have also used up their extra space, so their output must be consumed first"
+)
 
 
 class PublishDeferred(PublisherRefused):
@@ -26,35 +32,22 @@ class PublishDeferred(PublisherRefused):
     size = 0
     """The bytes that the message requires."""
     is_persistent = False
+    is_from_job = False
     recheck: Callable[[], bool]
     """Renews the claim for space, and returns whether the wait is over despite the alarm."""
     retry: Callable[[float], object]
     """Publishes the message, given a timeout."""
 
 
-def is_stored(channel: Channel, exchange: str, routing_key: str, properties: Properties) -> bool:
-    """Return whether a message would be written to the data directory."""
-    source = channel.exchanges.get(exchange)
-    if source is None:
-        return False
-    route = channel.vhost.router.plan(source, build_message(exchange, routing_key, properties, b""))
-    persistent = properties.delivery_mode == PERSISTENT
-    return any(
-        queue.store is not None
-        # A long queue also pages out its transient messages.
-        and (persistent or queue.store.stores_transient or queue.message_count >= IN_MEMORY_ENTRIES)
-        for queue in route.queues
-    ) or (persistent and any(holder.store is not None for holder in route.holders))
-
-
 def wait_until_admitted(
     channel: Channel,
-    size: int,
+    exchange: str,
+    routing_key: str,
     properties: Properties,
-    stored: Callable[[], bool],
+    body_size: int,
     timeout: float | None,
 ) -> None:
-    """Block until a message with a body of `size` bytes may be published, or the channel closes.
+    """Block until a message may be published, or the channel closes.
 
     Requires the broker lock, which is released while waiting.
 
@@ -64,43 +57,101 @@ def wait_until_admitted(
         PublishDeferred: The server must repeat the publish when the disk has space.
     """
     flow_control, journal, transaction = channel.flow_control, channel.journal, channel._transaction
-    size += RECORD_OVERHEAD
+    size = body_size + RECORD_OVERHEAD
     if transaction is not None:
         size += transaction.body_bytes + RECORD_OVERHEAD * len(transaction.published)
     is_large = journal is not None and size > journal.large_size
     if not (is_large or flow_control.blocked):
         return
-    if journal is not None and not stored():
+    if journal is None:
+        flow_control.wait(timeout, lambda: channel.closed)
+        return
+    route = _stored_route(channel, exchange, routing_key, properties)
+    if route is None:
         if flow_control.applies_to_all:
             flow_control.wait(timeout, lambda: channel.closed or not flow_control.applies_to_all)
         return
+    role = _role(channel, routing_key, properties, body_size)
 
     def recheck() -> bool:
-        if is_large and journal is not None:
+        if is_large:
             journal.committer.claim_space(size)
-        return channel.closed or _admits_follow_up(channel, size, properties)
+        return channel.closed or _admits(
+            channel, role, route, size + len(properties.encoded or b"")
+        )
 
-    if recheck():
+    if recheck() or not flow_control.blocked:
         return
     defers = channel.defers_publishes or (is_large and not channel.connection._is_local)
     if defers and flow_control.is_disk_full:
         deferred = PublishDeferred(flow_control.detail)
-        deferred.size, deferred.recheck = size, recheck
+        deferred.size, deferred.recheck, deferred.is_from_job = size, recheck, bool(role)
         deferred.is_persistent = properties.delivery_mode == PERSISTENT
         raise deferred
-    if flow_control.blocked:
-        flow_control.wait(timeout, recheck)
+    _wait(channel, role, timeout, recheck)
 
 
-def _admits_follow_up(channel: Channel, size: int, properties: Properties) -> bool:
-    """Return whether a worker's own message may use the reserve of a full data directory."""
-    journal, flow_control, replaces = (
-        channel.journal,
-        channel.flow_control,
-        is_retry(properties.headers),
+def _wait(channel: Channel, role: int, timeout: float | None, recheck: Callable[[], bool]) -> None:
+    try:
+        channel.flow_control.wait(timeout, recheck)
+    except PublisherBlocked as error:
+        if role == PRODUCER or not _is_only_full(channel):
+            raise
+        raise type(error)(f"{error}; {JOBS_ARE_BLOCKED}") from None
+
+
+def _stored_route(
+    channel: Channel, exchange: str, routing_key: str, properties: Properties
+) -> Route | None:
+    """Return the destinations that would write a message to the data directory, if it has any."""
+    source = channel.exchanges.get(exchange)
+    if source is None:
+        return None
+    route = channel.vhost.router.plan(source, build_message(exchange, routing_key, properties, b""))
+    persistent = properties.delivery_mode == PERSISTENT
+    queues = tuple(
+        queue
+        for queue in route.queues
+        if queue.store is not None
+        # A long queue also pages out its transient messages.
+        and (persistent or queue.store.stores_transient or queue.message_count >= IN_MEMORY_ENTRIES)
     )
-    if journal is None or not (replaces or is_subtask(properties.headers)):
+    holders = tuple(each for each in route.holders if persistent and each.store is not None)
+    return route._replace(queues=queues, holders=holders) if queues or holders else None
+
+
+def _role(channel: Channel, routing_key: str, properties: Properties, size: int) -> int:
+    """Return how a message relates to a job: as its client reports, or else as far as is known."""
+    connection, headers = channel.connection, properties.headers
+    role = channel._role
+    if connection._is_local:
+        role = role_in(channel.vhost.broker.directory_id, routing_key, size)
+    if role != PRODUCER or connection._marks_jobs:
+        return role
+    if is_copy_of_failed_job(headers):
+        return COPY
+    if headers and "task" in headers:  # Celery publishes from other processes than it consumes in.
+        if headers.get("retries"):
+            return COPY
+        if headers.get("parent_id"):
+            return JOB
+    holds_job = any(next(each._unacked_entries(), None) for each in connection.channels)
+    return JOB if holds_job else PRODUCER
+
+
+def _is_only_full(channel: Channel) -> bool:
+    """Return whether publishers are blocked by a lack of space, and not by memory or an error."""
+    flow_control, journal = channel.flow_control, channel.journal
+    has_failed = journal is None or journal.committer.failed
+    return flow_control.is_disk_full and not (flow_control.applies_to_all or has_failed)
+
+
+def _admits(channel: Channel, role: int, route: Route, size: int) -> bool:
+    """Return whether a full data directory has space for a message in the given role."""
+    if role == PRODUCER or channel.journal is None or not _is_only_full(channel):
         return False
-    if not flow_control.is_disk_full or flow_control.applies_to_all or journal.committer.failed:
-        return False
-    return journal.committer.admit_copy(size + len(properties.encoded or b""), grows=not replaces)
+    if role == COPY:
+        return channel.journal.committer.admit_copy(size)
+    # The one unacked message may be the publisher's own job.
+    is_idle = all(not each.message_count and each.unacked <= 1 for each in route.queues)
+    return channel.journal.committer.admit_job_output(size, is_idle and not route.holders)

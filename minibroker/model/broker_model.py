@@ -104,6 +104,8 @@ class BrokerModel:
         self.parameters: IndexedDict[ParameterKey, Any] = IndexedDict()
         self.journal: AbstractJournal | None = None
         """The journal that persists durable state, once a data directory is open."""
+        self.directory_id = ""
+        """A random name for the open data directory, if there is one; see `common.jobs`."""
         self.observer: Observer | None = None
         """The observer that is notified of every step of every message, if any."""
         self.atomic_jobs = AtomicJobs(self.timers, now)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.advice import warn_user
 from ..common.control_traffic import is_control_exchange
+from ..common.jobs import PRODUCER
 from ..errors import (
     AMQPError,
     ChannelInvalid,
@@ -27,7 +28,7 @@ from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
 from .access import ResourceKind
 from .ack_timeouts import AckTimeouts, ack_timeout_for
-from .admission import PublishDeferred, is_stored, wait_until_admitted
+from .admission import PublishDeferred, wait_until_admitted
 from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
 from .declare import check_name, normalize_name
@@ -118,6 +119,7 @@ class Channel:
         "_published",
         "_reply_queue",
         "_returned",
+        "_role",
         "_skipped_slots",
         "_tracks_deliveries",
         "_transaction",
@@ -201,6 +203,8 @@ class Channel:
         """The largest body for the fast path, which checks neither limits nor disk space."""
         self.defers_publishes = False
         """Whether the channel's server handles `PublishDeferred`."""
+        self._role = PRODUCER
+        """The role that a network client has given the message that is being published."""
         self._on_publish: PublishObserver | None = None
         """Reports publishes to the message history, once the channel has published."""
 
@@ -622,11 +626,10 @@ class Channel:
         if self.flow_control.blocked or (
             self.journal is not None and (self._transaction or len(body) > self.max_fast_size)
         ):
-            stored = partial(is_stored, self, exchange, routing_key, properties)
             try:
                 # An oversized message is rejected below, so it must not wait for space.
                 size = len(body) if len(body) <= self.max_message_size else 0
-                wait_until_admitted(self, size, properties, stored, timeout)
+                wait_until_admitted(self, exchange, routing_key, properties, size, timeout)
             except PublishDeferred as deferred:
                 arguments = exchange, routing_key, body, properties, mandatory
                 deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)

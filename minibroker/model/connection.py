@@ -87,6 +87,8 @@ class Connection:
         """Whether the user may publish with another user's `user_id`."""
         self.waives_default_timeout = False
         """Whether consumers time out only if a consumer timeout is configured explicitly."""
+        self._marks_jobs = False
+        """Whether the client reports the role of each publish; see `common.jobs`."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
         self._delivery_index = DeliveryIndex(_index_key, enabled=False)

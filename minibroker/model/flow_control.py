@@ -98,7 +98,7 @@ class FlowControl:
         if self.blocked_reason != before:
             self._on_change(self.blocked_reason)
         if permanent:
-            self._wake_publishers()
+            self.interrupt()
 
     def unblock(self, reason: str) -> None:
         """Clear one reason for blocking. A reason that is not set is ignored."""
@@ -112,7 +112,7 @@ class FlowControl:
         if self.blocked_reason != before:
             self._on_change(self.blocked_reason)
         if not self.blocks_all:
-            self._wake_publishers()
+            self.interrupt()
 
     def _update(self) -> None:
         self.blocked = bool(self._reasons)
@@ -129,8 +129,7 @@ class FlowControl:
         """Whether messages that must be stored have to wait for the disk."""
         return self.should_wait and bool(self._stored_only)
 
-    def _wake_publishers(self) -> None:
-        self.interrupt()
+    def _run_callbacks(self) -> None:
         callbacks, self._callbacks = self._callbacks, {}
         for each in callbacks:
             try:
@@ -159,12 +158,14 @@ class FlowControl:
             raise PublisherRefused(self.detail)
 
     def interrupt(self) -> None:
-        """Wake the waiting threads so that they recheck their conditions."""
+        """Make the waiting publishers recheck their conditions."""
         if self._unblocked is not None:
             self._unblocked.notify_all()
+        if not self.blocks_all:  # a job's message may fit into a full directory by now
+            self._run_callbacks()
 
     def call_when_unblocked(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once when the wait ends, for callers that cannot block a thread."""
+        """Call `callback` once when the wait may be over, for callers that cannot block."""
         self._callbacks[callback] = None
 
     def remove_callback(self, callback: Callable[[], None]) -> None:

@@ -48,11 +48,12 @@ class AbstractCommitter:
         Raises `PublisherRefused` if they can never fit. Does nothing by default.
         """
 
-    def admit_copy(self, size: int, grows: bool = False) -> bool:
-        """Return whether `size` bytes may be written even if the data directory is full.
+    def admit_copy(self, size: int) -> bool:
+        """Return whether `size` bytes that replace a stored message fit into a full directory."""
+        return True
 
-        They replace a stored message, unless the backlog `grows`.
-        """
+    def admit_job_output(self, size: int, target_is_idle: bool) -> bool:
+        """Return whether `size` bytes that a job publishes fit into a full directory."""
         return True
 
     # -- Hints that a commit is urgent. They do nothing by default.

@@ -23,7 +23,7 @@ from ..errors import (
     PublisherRefused,
     SyntaxInvalid,
 )
-from ..model.admission import PublishDeferred
+from ..model.admission import JOBS_ARE_BLOCKED, PublishDeferred
 from ..model.channel import Channel
 from ..model.commits import Committed
 from ..model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
@@ -59,6 +59,8 @@ MAX_CACHED_PROPERTIES = 256
 SMALL_PROPERTIES = 4096
 DECODED_FACTOR = 32
 """Small properties count as this multiple of their encoded size, which avoids measuring them."""
+MAX_REASON = 255
+"""Maximum size in bytes of the text of `connection.blocked`, which is a short string."""
 BULK_ACK_THRESHOLD = 4
 """Up to this many acks are as fast one at a time as with `multiple`."""
 
@@ -201,6 +203,7 @@ class MethodConnection(ServerConnection):
         return (
             journal is not None
             and publish.is_persistent
+            and not publish.is_from_job  # a client never holds those back
             and publish.size <= min(self.in_flight_allowance, journal.large_size)
             and journal.committer.admit_copy(publish.size)
         )
@@ -392,6 +395,11 @@ class MethodConnection(ServerConnection):
         """Send `connection.blocked` if the client has the capability, and return whether it has."""
         if "connection.blocked" not in self.capabilities:
             return False
+        if self.accepts_detail and self.flow_control.is_disk_full:
+            reason = self.flow_control.detail
+            if self.deferred is not None and self.deferred[1].is_from_job:
+                reason = f"{reason}; {JOBS_ARE_BLOCKED}"
+            reason = reason.encode(errors="replace")[:MAX_REASON].decode(errors="ignore")
         self.send(0, spec.ConnectionBlocked(reason))
         return True
 

@@ -17,7 +17,7 @@ from typing import Protocol, cast
 from ..errors import AMQPError, ResourceError
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
-from ..wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
+from ..wire.amqp.constants import BLOCKED_DETAIL, MARKS_JOBS, NO_DEFAULT_CONSUMER_TIMEOUT
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
@@ -139,6 +139,8 @@ class ServerConnection(AbstractServerConnection):
             shared.timers, self._send_heartbeat, self._on_heartbeat_timeout
         )
         self.blocked_sent = False
+        self.accepts_detail = False
+        """Whether a blocked notification may also say why the data directory is full."""
         self.held: bytes | None = None
         """Input postponed to a later event-loop iteration; `None` while reading normally."""
         self._blocked = False
@@ -282,6 +284,8 @@ class ServerConnection(AbstractServerConnection):
         model._address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
         if isinstance(announced := properties.get("capabilities"), dict):
             model.waives_default_timeout = announced.get(NO_DEFAULT_CONSUMER_TIMEOUT) is True
+            model._marks_jobs = announced.get(MARKS_JOBS) is True
+            self.accepts_detail = announced.get(BLOCKED_DETAIL) is True
         self._deadline.clear()
         self.owner.log("connected", user=self.user, vhost=vhost)
 
@@ -383,7 +387,9 @@ class ServerConnection(AbstractServerConnection):
         reason = self.flow_control.blocked_reason
         if not self._blocked or reason is None or self.blocked_sent:
             return
-        if self.now() < self._quiet_until:
+        # The client's error for a blocked publish depends on the detail.
+        needs_detail = self.accepts_detail and self.flow_control.is_disk_full
+        if self.now() < self._quiet_until and not needs_detail:
             self._blocked_timer.set(self._quiet_until)
             return
         self.owner.log("blocked", reason=reason, user=self.user)

@@ -1,29 +1,37 @@
 """Workers, tools and network publishers on a full data directory."""
 
 import asyncio
+import os
 import subprocess
 import sys
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 
 import pytest
 
-from minibroker import Broker, shared
+from minibroker import Broker, Properties, shared
 from minibroker.cli import main
 from minibroker.common.file_urls import file_url
-from minibroker_client import Connection, Worker, aio
+from minibroker_client import Connection, Queue, RpcClient, Worker, aio, exceptions
+from minibroker_client.aio.shells import sockets
+from minibroker_client.bridge import Bridge, BridgeLink
+from minibroker_client.transport import socket_connection
+from minibroker_client.transport.file import directories
 
 from ..shared import processes
 from ..support.platforms import skip_under_wine
 from ..support.waiting import TIMEOUT, async_wait_until, wait_until
 from .applications import EmbeddedBroker, SharedClient
-from .directories import prepare, stored
+from .directories import prepare, sizes, stored
 
 ALWAYS_FULL = "1000000TB"
 BLOCKED_WORKER = """
 import sys
 from minibroker_client import Connection
 channel = Connection(sys.argv[1], heartbeat=0).channel()
-taken = [channel.basic_get("jobs") for _ in range(3)]
+for _ in range(3):
+    channel.basic_get("jobs")
 channel.publish("", "results", b"stored although transient", {"delivery_mode": 1})
 sys.stdin.read()
 """
@@ -174,3 +182,341 @@ def test_concurrent_publishes_do_not_block_the_acks_of_their_connection(data):
     with Broker(data=data, disk_limit="1MB") as broker:
         broker.share()
         assert asyncio.run(asyncio.wait_for(publish_and_drain(), TIMEOUT)) == list(range(300))
+
+
+# -- A directory at its `disk_limit`, through each kind of URL
+
+PERSISTENT = {"delivery_mode": 2}
+SIZE, BACKLOG, BALLAST = 25_000, 5, 625_000
+"""The jobs and the ballast exceed the part of a limit of 1 MB that producers can use."""
+SHORT = 0.05
+URLS = ["file", "Broker", "shared", "native_url", "url"]
+
+
+class Full:
+    """A full directory with a backlog in the queue `jobs`, and an empty queue `results`."""
+
+    def __init__(self, broker, url):
+        self.broker, self.url = broker, url
+
+    def count(self, queue):
+        found = self.broker.vhosts["/"].queues[queue]
+        return found.message_count + found.unacked
+
+    def results(self):
+        with self.broker.connect() as connection:
+            fetched = iter(partial(connection.channel().get, "results", True), None)
+            return sorted(int(each.entry.message.body) for each in fetched)
+
+
+@contextmanager
+def open_full(data, kind):
+    prepare(data, BACKLOG, SIZE)
+    with Broker(data=data, fsync="never") as broker:
+        channel = broker.connect().channel()
+        for name in ("ballast", "results"):
+            channel.declare_queue(name, durable=True)
+        channel.publish("", "ballast", bytes(BALLAST), Properties(**PERSISTENT))
+    url = f"{file_url(str(data))}?disk_limit=1MB&fsync=never"
+    with ExitStack() as stack:
+        if kind == "file":
+            stack.enter_context(Connection(url)).connect()
+            broker, release = directories.acquire(os.path.realpath(data), None)
+            release()
+        else:
+            broker = stack.enter_context(Broker(data=data, disk_limit="1MB", fsync="never"))
+        if kind == "shared":
+            broker.share()
+            url += "&shared=true"
+        elif kind != "file":
+            url = broker if kind == "Broker" else getattr(broker.listen(), kind)
+        assert "disk_limit" in broker.blocked
+        yield Full(broker, url)
+
+
+@pytest.fixture(
+    params=[
+        pytest.param(kind, marks=() if kind == "file" else pytest.mark.integration) for kind in URLS
+    ]
+)
+def full(request, data, monkeypatch):
+    for shell in (socket_connection, sockets):  # a server does not read a blocked client's close
+        monkeypatch.setattr(shell, "CLOSE_TIMEOUT", 4 * SHORT)
+    with open_full(data, request.param) as full:
+        yield full
+
+
+@contextmanager
+def running(url, handler, **options):
+    worker = Worker(url, stop_timeout=0, **options)
+    worker.handler("jobs")(handler)
+    with worker:
+        yield
+
+
+def confirming(connection):
+    channel = connection.channel()
+    channel.confirm_select()
+    return channel
+
+
+def put_result(url, body):
+    with Connection(url) as connection:
+        connection.SimpleQueue("results", channel=confirming(connection)).put(body)
+
+
+def worker_with_rpc_client(full, delay=None):
+    def handle(body):
+        client.send("results", body, delay=delay)
+
+    with RpcClient(full.url) as client, running(full.url, handle):
+        wait_until(lambda: full.count("results") == BACKLOG and not full.count("jobs"))
+
+
+def worker_with_delay(full):
+    worker_with_rpc_client(full, 0.001)
+
+
+def worker_with_connection(full):
+    with running(full.url, partial(put_result, full.url)):
+        wait_until(lambda: not full.count("jobs"))
+
+
+def worker_with_coroutine(full):
+    async def handle(body):
+        async with aio.RpcClient(full.url) as client:
+            await client.send("results", body)
+
+    with running(full.url, handle):
+        wait_until(lambda: not full.count("jobs"))
+
+
+def bridge(full):
+    link = BridgeLink(
+        source=full.url, queue="jobs", target=full.url, exchange="", routing_key="results",
+        confirm_window=2,
+    )  # fmt: skip
+    with Bridge(link):
+        wait_until(lambda: not full.count("jobs"))
+
+
+def callback(full):
+    def handle(body, message):
+        results.put(body)
+        message.ack()
+
+    with Connection(full.url) as source, Connection(full.url) as target:
+        results = target.SimpleQueue("results", channel=confirming(target))
+        with source.Consumer(Queue("jobs"), callbacks=[handle]):
+            for _ in range(BACKLOG):
+                source.drain_events(TIMEOUT)
+
+
+def get_loop(full):
+    with Connection(full.url) as source, Connection(full.url) as target:
+        jobs, results = source.SimpleQueue("jobs"), confirming(target)
+        for number in range(BACKLOG):
+            message = jobs.get(timeout=TIMEOUT) if number else jobs.get_nowait()
+            results.publish("", "results", message.body, PERSISTENT)
+            message.ack()
+
+
+def asyncio_consumers(full):
+    async def run():
+        async with aio.connect(full.url) as source, aio.connect(full.url) as target:
+            channel, results = await source.channel(), await target.channel()
+
+            async def handle(message):
+                await results.publish("", "results", message.body, PERSISTENT)
+                await message.ack()
+
+            await handle(await channel.get("jobs"))
+            jobs = await channel.declare_queue("jobs", passive=True)
+            async with jobs.iterator() as messages:
+                await handle(await anext(messages))
+            await jobs.consume(handle, limit=1)
+            await async_wait_until(lambda: not full.count("jobs"))
+
+    asyncio.run(asyncio.wait_for(run(), TIMEOUT))
+
+
+@pytest.mark.parametrize(
+    "consume",
+    [
+        worker_with_rpc_client, worker_with_delay, worker_with_connection, worker_with_coroutine,
+        bridge, callback, get_loop, asyncio_consumers,
+    ],
+)  # fmt: skip
+def test_job_can_publish_to_its_full_directory(full, consume):
+    consume(full)
+    assert full.results() == list(range(BACKLOG))
+
+
+@pytest.mark.integration
+def test_job_in_a_child_process_can_publish_to_its_full_directory(data):
+    with open_full(data, "shared") as full:
+        with running(full.url, partial(put_result, full.url), processes=1):
+            wait_until(lambda: not full.count("jobs"))
+        assert full.results() == list(range(BACKLOG))
+
+
+@pytest.mark.integration
+def test_other_client_can_publish_on_a_connection_that_holds_a_job(data):
+    pika = pytest.importorskip("pika")
+    with open_full(data, "url") as full:
+        with pika.BlockingConnection(pika.URLParameters(full.url)) as connection:
+            jobs, results = connection.channel(), connection.channel()
+            results.confirm_delivery()
+            for _ in range(BACKLOG):
+                method, _, body = jobs.basic_get("jobs")
+                results.basic_publish("", "results", body, pika.BasicProperties(delivery_mode=2))
+                jobs.basic_ack(method.delivery_tag)
+        assert full.results() == list(range(BACKLOG))
+
+
+def test_producer_is_blocked_although_its_connection_holds_a_job(full):
+    with Connection(full.url) as connection, ThreadPoolExecutor(1) as producer:
+        channel = confirming(connection)
+        message = channel.get("jobs")
+        publish = partial(channel.publish, "", "results", b"1", PERSISTENT, confirm_timeout=SHORT)
+        assert producer.submit(publish, timeout=SHORT).exception()
+        assert (full.results(), message.acknowledged) == ([], False)
+
+
+def test_settled_job_and_job_of_another_directory_are_no_exception(data, tmp_path):
+    prepare(tmp_path, 1)
+    with open_full(data, "file") as full, Connection(full.url) as own:
+        with Connection(file_url(str(tmp_path))) as other:
+            message = other.channel().get("jobs")
+            with pytest.raises(exceptions.PublisherBlocked):
+                own.SimpleQueue("results").put(message.body, timeout=0)
+        (message := own.channel().get("jobs")).ack()
+        with pytest.raises(exceptions.PublisherBlocked):
+            own.SimpleQueue("results").put(message.body, timeout=0)
+
+
+def test_jobs_that_grow_the_directory_are_blocked_even_after_reopening_it(data):
+    prepare(data, 26, SIZE)
+    for _ in range(5):
+        with Connection(f"{file_url(str(data))}?disk_limit=1MB&fsync=never") as connection:
+            job, results = connection.channel().get("jobs"), connection.SimpleQueue("results")
+            with pytest.raises(exceptions.PublisherBlocked, match="disk_limit.* jobs have also"):
+                [results.put(job.body, timeout=0) for _ in range(100)]
+        assert sum(sizes(data).values()) < 1_000_000
+
+
+def test_output_that_can_never_fit_is_rejected_without_waiting(full):
+    with Connection(full.url) as connection:
+        job = connection.channel().get("jobs")
+        with pytest.raises(exceptions.MiniBrokerClientError, match="disk_limit .* at most"):
+            put_result(full.url, job.body * 40)
+
+
+@pytest.mark.parametrize("kind", ["file", pytest.param("shared", marks=pytest.mark.integration)])
+def test_pipeline_with_larger_intermediate_messages_drains_with_one_slot(data, kind):
+    with open_full(data, kind) as full, RpcClient(full.url) as client:
+        worker, finished = Worker(full.url), []
+
+        @worker.handler("jobs")
+        def split(body):
+            for _ in range(2):
+                client.send("parts", body)
+
+        worker.handler("parts")(lambda body: client.send("results", body[:10]))
+        worker.handler("results")(lambda body: finished.append(int(body)))
+        with worker:
+            wait_until(lambda: len(finished) == 2 * BACKLOG)
+    assert sorted(finished) == sorted([*range(BACKLOG)] * 2)
+
+
+def put(url):
+    with Connection(url, transport_options={"confirm_publish": True}) as connection:
+        connection.SimpleQueue("results").put(1, timeout=SHORT)
+
+
+def publish_with_confirm_timeout(url):
+    with Connection(url) as connection:
+        channel = confirming(connection)
+        channel.publish("", "results", b"", PERSISTENT, timeout=SHORT, confirm_timeout=SHORT)
+
+
+def publish_without_confirms(url):
+    with Connection(url) as connection:
+        channel = connection.channel()
+        for _ in range(1000):  # until the client of a server has received `connection.blocked`
+            channel.publish("", "results", bytes(SIZE), PERSISTENT, timeout=SHORT)
+
+
+def publish_with_confirm_window(url):
+    with Connection(url, transport_options={"confirm_window": 10}) as connection:
+        channel = confirming(connection)
+        channel.publish("", "results", b"", PERSISTENT, timeout=SHORT)
+        channel.wait_for_confirms(timeout=SHORT)
+
+
+def publish_in_transaction(url):
+    with Connection(url) as connection:
+        channel = connection.channel()
+        channel.tx_select()
+        for _ in range(1000):
+            channel.publish("", "results", bytes(SIZE), PERSISTENT, timeout=SHORT)
+
+
+def flush_outbox(url):
+    with Connection(url, transport_options={"buffer": True}) as connection:
+        connection.channel().publish("", "results", b"", PERSISTENT)
+        try:
+            connection.buffer.flush(SHORT)
+        finally:
+            connection.collect()
+
+
+def send(url, delay=None):
+    with RpcClient(url) as client:
+        client.send("results", b"", delay=delay, timeout=4 * SHORT)
+
+
+def send_with_delay(url):
+    send(url, 3600)
+
+
+def call(url):
+    with RpcClient(url) as client:
+        client.call("results", b"", timeout=4 * SHORT)
+
+
+def publish_with_asyncio(url):
+    async def run():
+        async with aio.connect(url) as connection:
+            channel = await connection.channel()
+            await channel.publish("", "results", b"", PERSISTENT, timeout=SHORT)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "blocked_call",
+    [
+        put, publish_with_confirm_timeout, publish_without_confirms, publish_with_confirm_window,
+        publish_in_transaction, flush_outbox, send, send_with_delay, call, publish_with_asyncio,
+    ],
+)  # fmt: skip
+def test_blocked_call_names_the_limit(full, blocked_call):
+    def error():
+        with pytest.raises((exceptions.PublisherBlocked, TimeoutError)) as raised:
+            blocked_call(full.url)
+        return str(raised.value)
+
+    # On a busy machine, the timeout can expire before the broker has answered at all.
+    wait_until(lambda: "disk_limit of 1000000" in error())
+
+
+@pytest.mark.integration
+def test_blocked_kombu_publish_names_the_limit(data):
+    kombu = pytest.importorskip("kombu")
+    with open_full(data, "shared") as full:
+        options = {"blocked_timeout": 4 * SHORT}
+        connection = kombu.Connection(f"minibroker+{full.url}", transport_options=options)
+        with pytest.raises(kombu.exceptions.OperationalError, match="disk_limit of 1000000"):
+            connection.Producer().publish(1, routing_key="results", delivery_mode=2)
+        connection.collect()

@@ -6,7 +6,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.__main__ import main
-from minibroker.common.follow_ups import WORKER_TAG_PREFIX
+from minibroker.common.worker_headers import WORKER_TAG_PREFIX
 from minibroker.history.observers import HistoryObserver
 
 from .celery_messages import TRACEBACK, CeleryMessages

@@ -21,7 +21,9 @@ def test_a_publish_timeout_that_cannot_be_enforced_is_logged(platform, tls, monk
         get_write_buffer_size=lambda: 1000, get_extra_info={"sslcontext": tls}.get
     )
     publish = async_wait_until(lambda: "the publish timeout is not enforced" in caplog.text)
-    assert asyncio.run(stalls.unless_stalled(publish, transport, 0.001, None))
+    assert asyncio.run(
+        stalls.unless_stalled(publish, SimpleNamespace(transport=transport), 0.001, None)
+    )
 
 
 def test_interrupting_a_socket_ends_a_wait_that_has_no_timeout():

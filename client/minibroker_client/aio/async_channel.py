@@ -12,6 +12,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
+from minibroker.common.jobs import hand_out
 from minibroker.wire.amqp import spec
 
 from ..exceptions import (
@@ -30,7 +31,7 @@ from ..lifecycle.missing_queues import (
 )
 from ..lifecycle.publishes import nack_error
 from ..lifecycle.reconnect import Backoff
-from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
+from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, directory_id_of, resolve
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..protocol.method_fields import body_bytes
@@ -155,6 +156,7 @@ class Channel:
     def _on_state_change(self) -> None:
         lifecycle = self._lifecycle
         self._transport = lifecycle.transport
+        self._directory_id = directory_id_of(self._transport)
         self._shell = cast("Shell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
@@ -790,6 +792,8 @@ class Channel:
         build = SettledIncomingMessage if no_ack else IncomingMessage
         message = build(fetched.delivery, self, self._client._accept)  # type: ignore[arg-type]  # has ack and reject
         message._left = fetched.message_count
+        if self._directory_id:
+            hand_out(message)
         return message
 
     async def _fetch(self, queue: str, no_ack: bool) -> Fetched | None:

@@ -7,6 +7,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.jobs import hand_out
+
 from ..lifecycle.consumers import has_delivery_limit
 from ..support.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..transport.base import Arguments, Declared
@@ -266,6 +268,8 @@ class QueueIterator:
                 raise StopAsyncIteration
             await self._wait()
         message = self._messages.take()
+        if self.channel._directory_id:
+            hand_out(message)
         return ack_and_convert(message, SettledIncomingMessage) if self._acks_on_read else message
 
     async def _wait(self) -> None:

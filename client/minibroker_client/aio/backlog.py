@@ -7,6 +7,8 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
+from minibroker.common.jobs import hand_out
+
 from ..lifecycle.deliveries import DeliveryBuffer
 from .async_message import IncomingMessage
 
@@ -75,6 +77,8 @@ class ConsumerCallback:
         if self._limit is not None and len(self._tasks) >= self._limit:
             self._backlog.put(message)
             return
+        if message.channel._directory_id:
+            hand_out(message)  # a task inherits it
         result = self._function(message)
         if result is not None and isawaitable(result):
             task = asyncio.ensure_future(result)

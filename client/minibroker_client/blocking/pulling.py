@@ -110,7 +110,7 @@ class Puller:
                 if deadline is None
                 else self._ack_until(deadline, message)
             )
-        return message
+        return consumer._hand_out(message) if channel._directory_id else message
 
     def _fetch_until(self, end: float) -> Fetched | None:
         token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path

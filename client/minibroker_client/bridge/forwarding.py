@@ -15,7 +15,10 @@ from itertools import chain
 from operator import itemgetter
 from typing import Literal
 
+from minibroker.common.jobs import Handling
+
 from ..lifecycle.reconnect import Backoff
+from ..lifecycle.steps import directory_id_of
 from ..transport import is_end
 from ..transport.base import Delivery
 from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
@@ -197,7 +200,9 @@ class Forwarder:
             settled = self._settle()  # first, because publishing may block or fail
             self._check_confirms()
             self._report_health()
-            if not self._publish() and not settled:
+            with Handling(directory_id_of(source.raw)):
+                published = self._publish()
+            if not published and not settled:
                 self._wait_for_work()
 
     # -- Forwarding

@@ -162,6 +162,11 @@ class SocketChannel(Protocol):
         """Whether the broker is blocking the connection's publishers."""
         ...
 
+    @property
+    def blocked_reason(self) -> str | None:
+        """The reason why the broker is blocking the connection's publishers, if it is."""
+        ...
+
     def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Block until the broker accepts publishes, or raise `PublisherBlocked` after `timeout`.
 
@@ -202,6 +207,11 @@ class SocketChannel(Protocol):
     def unsettled(self, tags: Sequence[int]) -> list[int]:
         """Return the delivery tags that can still be settled."""
         ...
+
+
+def directory_id_of(channel: object) -> str:
+    """Return the ID of the data directory behind a transport channel, or an empty string."""
+    return getattr(channel, "directory_id", "")
 
 
 def as_socket_channel(channel: ChannelIO) -> SocketChannel | None:

@@ -211,9 +211,8 @@ class Buffer(Intake):
         while _expects_confirms(sender):
             left = None if end is None else end - clock.monotonic()
             if left is not None and left <= 0:
-                raise TimeoutError(
-                    f"{len(sender.store)} messages were not confirmed within {timeout} seconds"
-                )
+                text = f"{len(sender.store)} messages were not confirmed within {timeout} seconds"
+                raise TimeoutError(f"{text}: {sender.obstacle}" if sender.obstacle else text)
             if not self.try_to_send():
                 self._wait_for_attempt(left)
                 continue

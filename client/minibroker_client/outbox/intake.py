@@ -90,6 +90,7 @@ class Intake:
                     f"the publish buffer is full: {len(store)} messages of {store.size} bytes are "
                     f"unconfirmed{detail if refusals else ''}; the limits are "
                     f"max_messages={self.max_messages} and max_bytes={self.max_bytes}"
+                    + (f"; {sender.obstacle}" if sender.obstacle else "")
                 )
             logger.warning(
                 "the outbox is full: dropped an undeliverable message to exchange %r with "

@@ -82,6 +82,15 @@ class Sender:
         self._channel: ConfirmChannel | None = None
         self._unsent: deque[int] = deque()
         """The keys of the messages to send next, as soon as the broker accepts publishes."""
+        self._blocked: str | None = None
+        """The error of the last publish that the broker blocked."""
+
+    @property
+    def obstacle(self) -> str | None:
+        """The reason why the broker is not accepting the messages, if it is known."""
+        socket = None if self._channel is None else self._channel.socket
+        blocked = None if socket is None else socket.blocked_reason
+        return blocked or (self._blocked if self._unsent else None)
 
     @property
     def has_channel(self) -> bool:
@@ -117,7 +126,8 @@ class Sender:
             return True
         try:
             self._publish(channel, key, message, 0, limit)
-        except PublisherBlocked:
+        except PublisherBlocked as error:
+            self._blocked = str(error)
             self._unsent.append(key)
         except self._connection_errors as error:
             self._on_connection_lost(error)
@@ -141,10 +151,10 @@ class Sender:
             if message is not None:
                 try:
                     self._publish(channel, unsent[0], message, timeout, limit)
-                except PublisherRefused:  # raised without waiting, so avoid a busy loop
-                    self._host.sleep(timeout)
-                    return
-                except PublisherBlocked:
+                except PublisherBlocked as error:
+                    self._blocked = str(error)
+                    if isinstance(error, PublisherRefused):  # raised at once, so avoid a busy loop
+                        self._host.sleep(timeout)
                     return
                 except (TypeError, ValueError) as error:
                     changes = self.lifecycle.topology.changes

@@ -11,16 +11,19 @@ from collections.abc import Sequence
 from math import ceil
 from typing import Any
 
+from minibroker.common.jobs import role_in
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp import decode_properties, encode_properties, spec
 from minibroker.wire.amqp.constants import (
     BODY,
+    DIRECTORY_ID,
     FRAME_END,
     FRAME_OVERHEAD,
     HEADER,
     HEARTBEAT_FRAME,
     METHOD,
     PROTOCOL_HEADER,
+    ROLE_TICKET,
 )
 from minibroker.wire.amqp.frames import BASIC, body_frames, method_frame
 from minibroker.wire.amqp.layout import encode_short_string
@@ -48,6 +51,8 @@ MAX_CACHED_PROPERTIES = 128
 ACK = 60 << 16 | 80
 """The class and method IDs of `basic.ack`, whose frame has a fixed size."""
 PUBLISH = 60 << 16 | 40
+TICKET_AT = 11
+"""The offset of the reserved `ticket` field in the frame of a `basic.publish`."""
 DELIVER = 60 << 16 | 60
 _pack_header = struct.Struct(">IHHQ").pack
 _pack_publish_start = struct.Struct(">BHII2x").pack
@@ -119,6 +124,10 @@ class AMQPChannel(ProtocolChannel):
             prefix = self._build_publish_prefix(exchange, routing_key, mandatory)
         encoded = properties.encoded or self.encode(properties)
         size = len(body)
+        if connection.directory_id and (
+            role := role_in(connection.directory_id, routing_key, size)
+        ):
+            prefix = prefix[:TICKET_AT] + bytes((ROLE_TICKET, role)) + prefix[TICKET_AT + 2 :]
         header = _pack_header(12 + len(encoded), BASIC, 0, size)
         pieces: Sequence[bytes | memoryview]
         if 0 < size <= connection.max_body_per_frame:
@@ -338,6 +347,7 @@ class AMQPConnection(ProtocolConnection):
 
     def _start(self, method: spec.ConnectionStart) -> None:
         self.server_properties = dict(method.server_properties)
+        self.directory_id = str(self.server_properties.get(DIRECTORY_ID, ""))
         self.is_erlang = "Erlang" in str(self.server_properties.get("platform"))
         mechanism, response = self._login
         check_offered(mechanism, method.mechanisms.decode(errors="replace").split())

@@ -12,7 +12,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.follow_ups import is_retry
+from minibroker.common.jobs import PRODUCER, role_in
+from minibroker.common.worker_headers import is_copy_of_failed_job
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties
@@ -104,9 +105,19 @@ class ProtocolChannel(ReleasedMethods):
         return self
 
     @property
+    def directory_id(self) -> str:
+        """The ID of the broker's data directory, or an empty string."""
+        return self.connection.directory_id
+
+    @property
     def is_blocked(self) -> bool:
         """Whether the broker is blocking the connection's publishers."""
         return self.connection.blocked is not None
+
+    @property
+    def blocked_reason(self) -> str | None:
+        """The reason why the broker is blocking the connection's publishers, if it is."""
+        return self.connection.blocked
 
     @property
     def unconfirmed(self) -> int:
@@ -190,9 +201,13 @@ class ProtocolChannel(ReleasedMethods):
 
     def is_exempt(self, properties: Properties) -> bool:
         """Return whether a message may be sent although the broker is blocking publishers."""
-        return self.connection.directory_is_full and (
-            properties.delivery_mode != 2 or is_retry(properties.headers)
-        )
+        if not self.connection.directory_is_full:
+            return False
+        if properties.delivery_mode != 2:
+            return True
+        if not self.directory_id:  # an older broker process
+            return is_copy_of_failed_job(properties.headers)
+        return role_in(self.directory_id) != PRODUCER
 
     def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Wait for flow control ahead of `publish`. See `lifecycle.steps.SocketChannel`."""
@@ -210,7 +225,7 @@ class ProtocolChannel(ReleasedMethods):
         if not timeout:
             shell.wait_until_sent()
         elif not shell.send_unless_stalled(timeout):
-            raise stall_error(timeout, number)
+            raise stall_error(timeout, number, self.connection.blocked)
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of one publish. See `TransportChannel`."""
@@ -240,7 +255,7 @@ class ProtocolChannel(ReleasedMethods):
                 raise self._stall_error(timeout) from None
 
     def _stall_error(self, timeout: float) -> Exception:
-        return stall_error(timeout, 0)
+        return stall_error(timeout, 0, self.connection.blocked)
 
     def answer(self, number: int) -> bool | None:
         """Return whether a publish was acked, or `None` if it is unconfirmed.

@@ -58,7 +58,12 @@ class ProtocolConnection(OutputBuffer):
         self.reason: Exception | None = None
         """The error that ended the connection. Unlike `error`, it is never cleared."""
         self.blocked: str | None = None
-        """The reason why the broker is blocking publishers, or `None` if it is not."""
+        """The reason why the broker is blocking publishers, or `None` if it is not.
+
+        MiniBroker may add a detail, after a colon.
+        """
+        self.directory_id = ""
+        """The ID of the broker's data directory, if it reports one."""
         self.cancelled = 0
         """Number of consumers that this client has cancelled."""
         self._unblocking: list[PendingAnswer] = []
@@ -125,7 +130,7 @@ class ProtocolConnection(OutputBuffer):
         on_blocked, on_unblocked = options.get("on_blocked"), options.get("on_unblocked")
         if reason is not None:
             if on_blocked is not None:
-                self.urgent.append(lambda: on_blocked(reason))
+                self.urgent.append(lambda: on_blocked(reason.partition(": ")[0]))
             return
         waiting, self._unblocking = self._unblocking, []
         for pending in waiting:
@@ -139,7 +144,8 @@ class ProtocolConnection(OutputBuffer):
 
         Its broker announces that in advance, and keeps reading from the connection.
         """
-        return self.blocked == "low on disk" and self.address.is_shared_directory
+        reason = (self.blocked or "").partition(": ")[0]
+        return reason == "low on disk" and self.address.is_shared_directory
 
     def when_unblocked(self) -> PendingAnswer:
         """Return a pending result that completes when the broker unblocks the connection."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from minibroker.version import __version__
 from minibroker.wire.amqp import encode_table
-from minibroker.wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
+from minibroker.wire.amqp.constants import BLOCKED_DETAIL, MARKS_JOBS, NO_DEFAULT_CONSUMER_TIMEOUT
 
 from ..exceptions import AccessRefused
 from ..transport.base import Address
@@ -23,6 +23,8 @@ CAPABILITIES = (
     "consumer_cancel_notify",
     "connection.blocked",
     "authentication_failure_close",
+    BLOCKED_DETAIL,
+    MARKS_JOBS,
 )
 
 

@@ -13,7 +13,9 @@ from functools import partial
 from math import ceil
 from typing import Any
 
+from minibroker.common.jobs import role_in
 from minibroker.errors import AMQPError as WireError
+from minibroker.wire.amqp.constants import DIRECTORY_ID
 from minibroker.wire.amqp.spec import BasicAck, ChannelFlowOk
 from minibroker.wire.native import (
     ACK,
@@ -128,6 +130,10 @@ class NativeChannel(ProtocolChannel):
             _check_route(exchange, routing_key)
         route = [exchange, routing_key, properties.packed or pack_properties(properties), mandatory]
         size, confirming = len(body), self.confirming
+        if connection.directory_id and (
+            role := role_in(connection.directory_id, routing_key, size)
+        ):
+            route.append(role)
         pieces: tuple[bytes | memoryview, ...] = ()
         if size >= BATCH:  # send it in PART frames, without copying
             parts = part_frames(self.number, body, connection.frame_max - FRAME_RESERVE)
@@ -404,6 +410,7 @@ class NativeConnection(ProtocolConnection):
     def _hello(self, info: dict[str, Any]) -> None:
         """Handle HELLO: record the server's properties and send LOGIN."""
         self.server_properties = info
+        self.directory_id = info.get(DIRECTORY_ID, "")
         mechanism, response = self._login
         check_offered(mechanism, info["mechanisms"])
         self.channel_max = info["channel_max"]

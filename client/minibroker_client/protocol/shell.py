@@ -25,12 +25,18 @@ class SendTimeout(TimeoutError):
         """The publish sequence number, or 0 outside confirm mode."""
 
 
-def stall_error(timeout: float, number: int | None) -> TimeoutError:
+def because_blocked(reason: str | None) -> str:
+    """Return the end of a timeout's message, given the reason why publishers are blocked."""
+    return "" if reason is None else f"; the broker is blocking publishers: {reason}"
+
+
+def stall_error(timeout: float, number: int | None, blocked: str | None) -> TimeoutError:
     """Build the error for a stalled publish. `number` is `None` if the message was not queued."""
     text = f"basic.publish: the broker accepted no data for {timeout:g} seconds"
+    cause = because_blocked(blocked)
     if number is None:
-        return NotPublished(f"{text}; the message was not published")
-    return SendTimeout(f"{text}; the message may still be delivered", number)
+        return NotPublished(f"{text}; the message was not published{cause}")
+    return SendTimeout(f"{text}; the message may still be delivered{cause}", number)
 
 
 class PendingAnswer:

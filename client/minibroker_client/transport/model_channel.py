@@ -81,6 +81,11 @@ class MemoryChannel(ReleasedMethods):
         return self.inner.number
 
     @property
+    def directory_id(self) -> str:
+        """The ID of the broker's data directory, or an empty string."""
+        return self.inner.vhost.broker.directory_id
+
+    @property
     def closed(self) -> bool:
         """Whether the channel was closed, by the client or by an error."""
         return self.inner.closed

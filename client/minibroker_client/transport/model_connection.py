@@ -53,6 +53,7 @@ class ModelConnection:
         `write_out` passes its pending writes to the operating system.
         """
         self.inner = inner
+        inner._marks_jobs = True
         self._release = release
         self._write_out = write_out
         self._on_blocked = address.options.get("on_blocked")

@@ -26,7 +26,7 @@ from ..protocol.channel import ProtocolChannel
 from ..protocol.connection import ProtocolConnection
 from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline
 from ..protocol.deliveries import SocketDelivery
-from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer
+from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer, because_blocked
 from .background import background
 from .base import Address, Listener
 from .dialling import dial, masked_url
@@ -248,7 +248,8 @@ class SocketConnection:
         if timeout is None and (deadline := current_deadline.get()) is not None:
             self._wait_until_deadline(pending, deadline)
         elif not self._wait_for(pending, FOREVER if timeout is None else monotonic() + timeout):
-            error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
+            cause = because_blocked(self.protocol.blocked)
+            error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds{cause}")
             with self.guard:  # another thread may be completing it
                 pending.abandoned = True
                 pending.fail(error)
@@ -351,7 +352,8 @@ class SocketConnection:
         if deadline is None:
             self._send_until(FOREVER)
         elif not self.send_unless_stalled(max(deadline - monotonic(), deadlines.REPLY_GRACE)):
-            raise ReplyTimeout(f"{self._url} accepted no data within the timeout")
+            cause = because_blocked(self.protocol.blocked)
+            raise ReplyTimeout(f"{self._url} accepted no data within the timeout{cause}")
 
     def _send_until(self, end: float) -> bool:
         """Send all pending data. Return `False` if the monotonic time `end` is reached first."""

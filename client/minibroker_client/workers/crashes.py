@@ -19,6 +19,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
+from minibroker.common.jobs import COPY
 from minibroker.common.worker_headers import CRASH_COUNT, EXCEPTION_TYPE, ORIGINAL_KEY
 
 from ..exceptions import WorkerCrashed
@@ -128,7 +129,7 @@ class CrashRecords:
         """Publish a record and fetch it. Jobs that do so at the same time share the scan."""
         headers = {
             CRASH_COUNT: run.crashes, SHARED_RUN: not run.is_alone,
-            # With these two, a full data directory admits the record as it admits a retry.
+            # An older broker process admits the record into a full directory by these two.
             ORIGINAL_KEY: job.source.handler.queue, EXCEPTION_TYPE: WorkerCrashed.__name__,
         }  # fmt: skip
         session = job.session
@@ -137,10 +138,11 @@ class CrashRecords:
             for _ in range(2):  # another worker's scan may delete the record
                 run.wanted = uuid4().hex
                 async with asyncio.timeout(session.dialect.publish_timeout):
-                    await session.send(
-                        self._name, str(int(time.time())), headers=headers, mandatory=True,
-                        message_id=run.wanted, correlation_id=run.fingerprint,
-                    )  # fmt: skip
+                    with job.handling(COPY):
+                        await session.send(
+                            self._name, str(int(time.time())), headers=headers, mandatory=True,
+                            message_id=run.wanted, correlation_id=run.fingerprint,
+                        )  # fmt: skip
                 async with self._lock:
                     if run.wanted:
                         await self._scan(session, channel)

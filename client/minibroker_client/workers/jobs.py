@@ -15,6 +15,7 @@ from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import GRACE, POLL_INTERVAL, RETRY_INTERVAL, logger
 from .execution import Executor, Failure, Success
 from .outcomes import REJECTIONS, Outcome
+from .pipeline import Pipeline
 from .policy import Action, Failed, Redelivered, Released
 from .scheduling import Job, Scheduler, requeue
 from .signals import running_workers
@@ -32,6 +33,7 @@ class Jobs:
         self, loop: asyncio.AbstractEventLoop, limit: int, max_wait: float, executor: Executor
     ) -> None:
         self.scheduler = Scheduler(loop, limit, max_wait, partial(self._start, self._run))
+        self.pipeline = Pipeline(self.scheduler)
         self.tasks: set[asyncio.Task[None]] = set()
         self.context = copy_context()
         """The context variables that each job starts with, whichever job has freed its slot."""
@@ -134,8 +136,12 @@ class Jobs:
             job.session.dialect.store_deliveries()
         if message.expiration and self._has_expired(job):
             requeue(message)  # the broker drops or dead-letters it
-        else:
+        elif not message.channel._directory_id:
             await self._process(job, crash)
+        else:
+            with job.handling() as handling:
+                await self._process(job, crash)
+            self.pipeline.on_finished(job, handling)
 
     async def _count_crashes(self, job: Job) -> Action:
         """Record the start of a redelivered job, unless there is evidence of an earlier crash."""
@@ -206,7 +212,7 @@ class Jobs:
 
         def park_if_blocked() -> None:
             nonlocal timer
-            if job.session.is_blocked and len(self._parked) < MAX_PARKED:
+            if job.session.blocked is not None and len(self._parked) < MAX_PARKED:
                 self._parked.add(job)
                 self.scheduler.release(job)
                 job.source.exceed_prefetch()

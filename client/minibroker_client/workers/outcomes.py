@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
+from minibroker.common.jobs import COPY
 from minibroker.common.worker_headers import (
     ATTEMPTS,
     DELIVERY_COUNT,
@@ -197,7 +198,8 @@ class Outcome:
 
         # The queue is declared on demand, or an operator has deleted it.
         declare = partial(self._queues.declare_failure_queues, self._session)
-        await dialect.publish_or_declare(queue, publish, declare)
+        with self._job.handling(COPY):
+            await dialect.publish_or_declare(queue, publish, declare)
 
 
 def _is_call(message: IncomingMessage) -> bool:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from minibroker.common.jobs import JOB, Handling
 from minibroker.common.worker_headers import (
     DELIVERY_COUNT,
     EARLIER_DELIVERIES,
@@ -56,6 +57,10 @@ class Job:
             1 + is_own * count(RETRY_COUNT), count(DELIVERY_COUNT), count(EARLIER_DELIVERIES),
             bool(self.message.reply_to),
         )  # fmt: skip
+
+    def handling(self, role: int = JOB) -> Handling:
+        """Return a context whose publishes are admitted into the job's full data directory."""
+        return Handling(self.message.channel._directory_id, role)
 
     def decide(self, event: Event) -> Action:
         """Return the policy's action for an event."""
@@ -147,7 +152,7 @@ class Scheduler:
         waiting, index = self._waiting, 0
         while index < len(waiting) and len(self.running) < self.limit:
             claim = waiting[index]
-            if claim.source.running < claim.source.limit:
+            if claim.source.running < claim.source.limit and not claim.source.later_steps:
                 del waiting[index]
                 self._grant(claim)
             else:

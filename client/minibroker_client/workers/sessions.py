@@ -64,9 +64,9 @@ class Session:
         return dialect_for(self)
 
     @property
-    def is_blocked(self) -> bool:
-        """Whether the broker has blocked this session's publishes."""
-        return (self._publisher or self).connection._shell.blocked is not None
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking this session's publishes, if it is."""
+        return (self._publisher or self).connection._shell.blocked
 
     async def declare(self, queue: str, **options: Any) -> Declared:
         """Declare a queue on a pooled channel."""
@@ -157,6 +157,12 @@ class Sessions:
         self._last_outage = 0.0
         self._current: Session | None = None
         self._lock = asyncio.Lock()
+
+    @property
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking the current session's publishes, if it is."""
+        current = self._current
+        return current.blocked if current and current.connection.connected else None
 
     async def retry(
         self,

@@ -44,6 +44,9 @@ class Source:
         self.handler, self.queues = handler, HandlerQueues(handler)
         self.limit = handler.concurrency or jobs.scheduler.limit
         self.running = 0
+        self.later_steps: set[Source] = set()
+        """The queues that must be drained before this one starts another job; see `Pipeline`."""
+        jobs.pipeline.steps[handler.queue] = self
         self.crashes = CrashRecords(self.queues, self.limit)
         self.subscription = Subscription(
             f"queue {handler.queue!r}", self.queues.declare, self._receive, self.limit,
@@ -54,6 +57,7 @@ class Source:
         self._next_check = inf
         self._timer: asyncio.TimerHandle | None = None
         self._check_due, self._paused = asyncio.Event(), asyncio.Event()
+        self.later_steps_changed = asyncio.Event()
         self._tolerated_wait = inf
         """The wait that caused the pause. The consumer resumes once waits are shorter."""
 
@@ -104,6 +108,7 @@ class Source:
                 partial(self._limit_waits, session),
                 partial(self._fetch_while_paused, session, channel),
                 self.crashes.maintain,
+                partial(self._jobs.pipeline.supervise, self, session),
             )
         except NotFound as error:
             if self._paused.is_set() and session.dialect.has_policies:

@@ -18,7 +18,14 @@ from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, GREETING, PROTOCOL_HEADER_SIZE
 from .deliveries import DeliveryEncoder
 from .handshake import STEPS, handle_protocol_header
-from .publishing import HEADER_SIZE, PUBLISH, FramedChannel, PublishReader, decode_header_properties
+from .publishing import (
+    HEADER_SIZE,
+    PUBLISH,
+    FramedChannel,
+    PublishReader,
+    decode_header_properties,
+    role_of,
+)
 
 ACK = 60 << 16 | 80
 ACK_SIZE = 13
@@ -115,6 +122,8 @@ class AMQPConnection(MethodConnection):
             return LATER
         if kind == METHOD and len(payload) >= 4:
             method = version_0_8.to_0_9_1(payload) if self.speaks_0_8 else payload
+            if payload.startswith(PUBLISH_IDS) and number in self.channels:
+                self.channels[number].model._role = role_of(payload[4:6])
             self.dispatch(number, _read_ids(method), lambda: decode_method(method))
         elif kind == BODY or (kind == HEADER and len(payload) >= HEADER_SIZE):
             self._handle_content(kind, number, payload)

@@ -18,12 +18,13 @@ from ...model.profile import Profile, profile_hint, with_profile_hint
 from ...version import __version__
 from ...wire.amqp import spec, version_0_8
 from ...wire.amqp.constants import (
+    DIRECTORY_ID,
     FRAME_OVERHEAD,
     LAST_CHANNEL,
     PROTOCOL_HEADER,
 )
 from ...wire.fields import Table
-from ..protocol import OPEN, OPENING, STARTING, TUNING, State
+from ..protocol import OPEN, OPENING, STARTING, TUNING, ServerConnection, State
 from .deliveries import DeliveryEncoder
 
 if TYPE_CHECKING:
@@ -63,6 +64,12 @@ def server_properties(profile: Profile) -> Table:
     }
 
 
+def directory_id(connection: ServerConnection) -> dict[str, str]:
+    """Return the server property that identifies the data directory, if there is one."""
+    value = connection.broker._model.directory_id
+    return {DIRECTORY_ID: value} if value else {}
+
+
 def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
     """Start the handshake, or answer an unsupported protocol header with 0-9-1's and close (1).
 
@@ -72,7 +79,8 @@ def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
     profile = connection.broker.profile
     if header in HEADERS:
         features = job_features(connection.broker._model)
-        _start(connection, (0, 9), {**server_properties(profile), FEATURES: features})
+        own = {FEATURES: features, **directory_id(connection)}
+        _start(connection, (0, 9), {**server_properties(profile), **own})
         return
     if header in HEADERS_0_8 and profile.amqp_0_8:
         connection.speaks_0_8, connection.method_frame = True, version_0_8.method_frame

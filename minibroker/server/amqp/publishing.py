@@ -12,13 +12,14 @@ from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ...common.jobs import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
 from ...model.flow_control import ADMITTED
 from ...model.limits import MAX_BODY_SIZE, check_size
 from ...model.statistics import SIZE_BUCKETS, count_size
 from ...wire.amqp import decode_properties
-from ...wire.amqp.constants import FRAME_END, HEADER
+from ...wire.amqp.constants import FRAME_END, HEADER, ROLE_TICKET
 from ...wire.amqp.encoded_properties import scan_properties
 from ...wire.amqp.frames import BASIC
 from ...wire.amqp.property_list import check_header_count
@@ -36,6 +37,7 @@ HEADER_SIZE = 12
 """Size in bytes of a content header, excluding the properties."""
 SMALL_PART = 1024
 """Body frames are joined until they have this many bytes, because each part has an overhead."""
+_ROLES = {bytes((ROLE_TICKET, role)): role for role in (JOB, COPY)}
 _read_header = struct.Struct(">HHQ").unpack_from
 _read_method_frame = struct.Struct(">3sII").unpack_from
 _read_header_frame = struct.Struct(">4sIIQ").unpack_from
@@ -144,6 +146,11 @@ class FramedChannel(ServerChannel):
         )
 
 
+def role_of(ticket: bytes) -> int:
+    """Return the role that MiniBroker's client has put in the `ticket` field of a publish."""
+    return _ROLES.get(ticket, PRODUCER)
+
+
 def decode_header_properties(payload: bytes) -> Properties:
     """Decode the properties of a content header and cache the encoded bytes on them."""
     if len(payload) > MAX_VALUES:
@@ -162,13 +169,13 @@ class PublishReader:
     __slots__ = ("_methods", "_properties", "at")
 
     def __init__(self, properties: PropertiesCache) -> None:
-        self._methods: dict[bytes, tuple[str, str, bool]] = {}
+        self._methods: dict[bytes, tuple[str, str, bool, int]] = {}
         self._properties = properties
         self.at = 0
         """The offset just past the message currently being published."""
 
-    def _decode_target(self, fields: bytes) -> tuple[str, str, bool] | None:
-        """Decode and cache the exchange, routing key and `mandatory` flag of a `basic.publish`.
+    def _decode_target(self, fields: bytes) -> tuple[str, str, bool, int] | None:
+        """Decode and cache the exchange, routing key, `mandatory` flag and role of a publish.
 
         Returns `None` if the method is malformed or has `immediate` set. The general path reports
         both.
@@ -177,11 +184,12 @@ class PublishReader:
             key_at = 3 + fields[2]
             if key_at + fields[key_at] + 2 != len(fields) or fields[-1] > 1:
                 return None
-            target = fields[3:key_at].decode(), fields[key_at + 1 : -1].decode(), fields[-1] == 1
+            exchange, routing_key = fields[3:key_at].decode(), fields[key_at + 1 : -1].decode()
         except (IndexError, UnicodeDecodeError):
             return None
         if len(self._methods) >= CACHE_SIZE:
             self._methods.clear()
+        target = exchange, routing_key, fields[-1] == 1, role_of(fields[:2])
         self._methods[fields] = target
         return target
 
@@ -224,6 +232,6 @@ class PublishReader:
             properties = scan_properties(encoded) or self._properties.get(encoded)
             sizes[bisect_left(SIZE_BUCKETS, length)] += 1  # count_size, inlined
             sizes[-1] += length
-            exchange, routing_key, mandatory = target
+            exchange, routing_key, mandatory, model._role = target
             model.publish(exchange, routing_key, data[last - length : last], properties, mandatory)
         return at

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from ...common.jobs import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
@@ -84,8 +85,11 @@ class NativeChannel(ServerChannel):
         connection.work_left = left - (index + 1 - first) * work
 
     def _route(self, item: list[Any]) -> Route:
+        self.model._role = PRODUCER
         if len(item) != 4:
-            raise SyntaxInvalid(f"a route must have 4 fields, not {len(item)}")
+            if len(item) != 5 or type(item[4]) is not int or item[4] not in {JOB, COPY}:
+                raise SyntaxInvalid(f"a route must have 4 fields, not {len(item)}")
+            self.model._role, item = item[4], item[:4]
         exchange, routing_key, properties, mandatory = item
         if (
             type(exchange) is not str
@@ -108,7 +112,8 @@ class NativeChannel(ServerChannel):
             raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: a body before its route")
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
-        rest = [[exchange, routing_key, packed, mandatory], *payload[2][index:]]
+        role = [self.model._role] if self.model._role else []
+        rest = [[exchange, routing_key, packed, mandatory, *role], *payload[2][index:]]
         self.connection.payloads.appendleft([*payload[:2], rest])
 
     # -- Multi-part bodies

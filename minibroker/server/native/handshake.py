@@ -10,7 +10,7 @@ from ...model.jobs import job_features
 from ...wire.amqp import encode_table
 from ...wire.fields import short
 from ...wire.native import BRIDGE_SOURCE, FRAME_MIN, HELLO, MAGIC, OPEN, frame
-from ..amqp.handshake import server_properties
+from ..amqp.handshake import directory_id, server_properties
 from ..protocol import STARTING, State
 from .bridge_source import BridgeChannel, BridgeDeliveryEncoder
 from .deliveries import NativeDeliveryEncoder
@@ -51,6 +51,7 @@ def handle_protocol_header(connection: NativeConnection, header: bytes) -> None:
         "frame_max": settings.native_frame_max,
         "channel_max": settings.channel_max or 0xFFFF,
         "heartbeat": settings.heartbeat,
+        **directory_id(connection),
     }
     connection.write(frame([HELLO, 0, hello]))
 

@@ -145,10 +145,10 @@ class Committer(AbstractCommitter):
         self.writer.space.claim(size)
         self._on_measured(before)
 
-    def admit_copy(self, size: int, grows: bool = False) -> bool:
+    def admit_copy(self, size: int) -> bool:
         """Return whether a stored message can be written again. See `DiskSpace.admit_copy`."""
         before = self.writer.space.shortage
-        admitted = self.writer.space.admit_copy(size, grows)
+        admitted = self.writer.space.admit_copy(size)
         self._on_measured(before)
         if not admitted and not self._has_postponed:
             self._has_postponed = True
@@ -157,6 +157,10 @@ class Committer(AbstractCommitter):
                 "message that is rejected in the meantime is delivered again after a restart"
             )
         return admitted
+
+    def admit_job_output(self, size: int, target_is_idle: bool) -> bool:
+        """Return whether a job may publish `size` bytes. See `DiskSpace.may_grow`."""
+        return self.writer.space.may_grow(size, target_is_idle) and self.admit_copy(size)
 
     def _on_measured(self, previous_shortage: str | None) -> None:
         if (self.writer.space.shortage is None) != (previous_shortage is None):

@@ -67,6 +67,7 @@ class DiskSpace:
         """The size of the largest message that is waiting for space, and when that expires."""
         self._batch_size = MAX_BATCH_BYTES
         self._max_backlog = 0
+        """The size to which jobs may grow the backlog while the directory is full."""
         self._copy_budget = 0
         """The bytes that the broker may write for dead letters and delayed messages."""
 
@@ -136,7 +137,7 @@ class DiskSpace:
         below_size = self._usable_size - log.size - self.checkpoint_size
         room = min(free, above_free, below_size)
         if self.shortage is None:
-            self._max_backlog = self._backlog_size + self.working_space // 2
+            self._set_job_allowance()
         claimed = self._claim[0] if now < self._claim[1] else 0
         if not self.reserve.allocated:
             self.shortage = f"the disk is full: {self.reserve.error}"
@@ -160,20 +161,34 @@ class DiskSpace:
         pending = self._journal.size + COPY_OVERHEAD * len(self._journal.items)
         self._copy_budget = free + self.reserve.held - self._reserve_for_backlog // 2 - pending
 
-    def admit_copy(self, size: int, grows: bool) -> bool:
+    def admit_copy(self, size: int) -> bool:
         """Return whether a stored message can be written again without endangering acks.
 
-        Requires the broker lock. Limits do not apply, because the original is removed. If the
-        backlog `grows` instead, it may exceed its size at the start of the shortage only slightly.
+        Requires the broker lock. Limits do not apply, because the original is removed.
         """
         if self._now() >= self._measure_at[1]:
             self.measure()
         if size + COPY_OVERHEAD > self._copy_budget:
             return False
-        if grows and self._backlog_size + size > self._max_backlog:
-            return False
         self._copy_budget -= size + COPY_OVERHEAD
         return True
+
+    def may_grow(self, size: int, target_is_idle: bool) -> bool:
+        """Return whether a job may add `size` bytes to a full directory. Requires the broker lock.
+
+        All jobs share one allowance. A queue that is about to run dry gets a message beyond that,
+        or the first step of a pipeline could take the space that the later steps need to drain it.
+        """
+        if target_is_idle:
+            return self._backlog_size <= 2 * self._max_backlog
+        return self._backlog_size + size <= self._max_backlog
+
+    def _set_job_allowance(self) -> None:
+        backlog = self._backlog_size
+        self._max_backlog = backlog + self.working_space // 2
+        # Reopening must not renew the allowance forever. A larger backlog predates the limit.
+        if backlog <= self.limits.size:
+            self._max_backlog = min(self._max_backlog, self._usable_size + self.working_space)
 
     def _limit_batches(self, size: int) -> None:
         """Keep the data that is accepted but not yet written small enough to fit."""

@@ -66,6 +66,7 @@ class Durability:
             restore(storage.state, self.committer.journal)
             on_failure.pop_all()
         self._files = files
+        model.directory_id = os.urandom(8).hex()
         storage.state.stores.clear()
         self._writer, self.compactor = self.committer.writer, self.committer.compactor
         self.compactor.on_restored()

@@ -16,3 +16,11 @@ HEARTBEAT_FRAME = b"\x08\x00\x00\x00\x00\x00\x00\xce"
 
 NO_DEFAULT_CONSUMER_TIMEOUT = "minibroker.no_default_consumer_timeout"
 """The capability of a client that keeps deliveries unacked on purpose, as Celery does for ETAs."""
+MARKS_JOBS = "minibroker.marks_jobs"
+"""The capability of a client that gives the role (see `common.jobs`) of each of its publishes."""
+BLOCKED_DETAIL = "minibroker.blocked_detail"
+"""The capability of a client that accepts `reason: detail` as the text of `connection.blocked`."""
+DIRECTORY_ID = "minibroker.directory_id"
+"""The server property that identifies an open data directory. Only such a server accepts roles."""
+ROLE_TICKET = 0x4A
+"""The first byte of the reserved `ticket` field of a `basic.publish` whose second is a role."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -245,7 +246,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
 
 
 def answer(pending: PendingAnswer, timeout: float | None = None) -> Answer:
-    return Answer(pending, timeout, ReadingSwitch(lambda: 0.0))
+    return Answer(pending, timeout, ReadingSwitch(lambda: 0.0), SimpleNamespace(blocked=None))
 
 
 def test_a_reply_can_be_awaited_before_or_after_it_arrives() -> None:

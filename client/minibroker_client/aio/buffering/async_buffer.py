@@ -17,6 +17,7 @@ from ...outbox.intake import Intake
 from ...outbox.refusals import RefusedMessage
 from ...outbox.sender import Sender
 from ...outbox.spool import StoredMessage
+from ...protocol.shell import because_blocked
 from ..async_channel import Channel
 from ..async_connection import Connection
 from ..shells import Shell
@@ -203,7 +204,11 @@ class AsyncBuffer(Intake):
         if outcome.cancelled():
             self._raise_if_closed()
             count = len(self) + self._storing
-            raise TimeoutError(f"{count} messages were not confirmed within {seconds} seconds")
+            shell = self._host.shell
+            cause = because_blocked(None if shell.closed else shell.blocked)
+            raise TimeoutError(
+                f"{count} messages were not confirmed within {seconds} seconds{cause}"
+            )
         if error := outcome.result():
             raise error
 

@@ -18,6 +18,7 @@ from ...exceptions import ConnectionLost, PublisherBlocked, PublisherRefused
 from ...lifecycle.steps import ChannelIO, MaybeAwaitable, as_socket_channel, resolve
 from ...outbox.host import SendingChannel
 from ...outbox.offline import OfflineChannel
+from ...protocol.shell import because_blocked
 from ...transport.base import Listener, PropertyValues, Returned
 from ..async_channel import CONNECTION_ERRORS
 from ..shells import Shell
@@ -159,7 +160,8 @@ class LoopChannel(SendingChannel):
             await self._raise_if_closed()
             if self._shell.is_synchronous or self._is_socket_blocked():
                 self._on_blocked()
-            raise PublisherBlocked("the broker is not accepting messages") from None
+            text = f"the broker is not accepting messages{because_blocked(self._shell.blocked)}"
+            raise PublisherBlocked(text) from None
         except Exception as error:
             if self._raw.closed:
                 self._on_closed(error)

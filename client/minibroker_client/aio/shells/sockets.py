@@ -21,7 +21,7 @@ from ... import exceptions
 from ...lifecycle.steps import MaybeAwaitable
 from ...protocol import deadlines
 from ...protocol.deliveries import SocketDelivery
-from ...protocol.shell import PendingAnswer, stall_error
+from ...protocol.shell import PendingAnswer, because_blocked, stall_error
 from ...transport.base import Address, Listener
 from ...transport.dialling import masked_url, server_name, tls_context, with_context
 from ...transport.nonblocking import readable
@@ -96,6 +96,7 @@ class Answer:
     pending: PendingAnswer
     timeout: float | None
     reading: ReadingSwitch
+    protocol: ProtocolConnection
 
     def __await__(self) -> Generator[Any, None, Any]:
         if not self.pending.done:
@@ -118,6 +119,7 @@ class Answer:
             self.pending.abandoned = True
             raise TimeoutError(
                 f"{self.pending.method}: no answer within {self.timeout:g} seconds"
+                + because_blocked(self.protocol.blocked)
             ) from None
         finally:
             self.reading.add_waiters(-1)
@@ -275,16 +277,15 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
                 text = f"the broker is blocking publishers: {self.protocol.blocked}"
                 raise exceptions.PublisherBlocked(text) from None
         if not self._writable.is_set():
-            assert self.transport is not None
             writable = self._writable.wait()
-            await (unless_stalled(writable, self.transport, timeout, None) if timeout else writable)
+            await (unless_stalled(writable, self, timeout, None) if timeout else writable)
         return 0
 
     async def sent(self, stall_timeout: float | None = None) -> None:
         """Wait until all output has been passed to the operating system."""
         assert self.transport is not None
         if stall_timeout and self.transport.get_write_buffer_size():
-            await unless_stalled(self.sent(None), self.transport, stall_timeout, 0)
+            await unless_stalled(self.sent(None), self, stall_timeout, 0)
             return
         while not self.protocol.closed and self.transport.get_write_buffer_size():
             if self._writable.is_set():
@@ -302,8 +303,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         else:
             confirm = self._confirmed_while_reading(channel, number, stall_timeout)
         if stall_timeout:
-            assert self.transport is not None
-            confirm = unless_stalled(confirm, self.transport, stall_timeout, number)
+            confirm = unless_stalled(confirm, self, stall_timeout, number)
         acked: bool = await confirm
         return acked
 
@@ -319,7 +319,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
                 await channel.probe()
             except (TimeoutError, exceptions.RecoverableConnectionError):
                 if not confirm.pending.done:
-                    raise stall_error(seconds, number) from None
+                    raise stall_error(seconds, number, self.blocked) from None
 
     def hold(self, held: bool) -> None:
         """Stop or resume reading from the socket."""
@@ -351,7 +351,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Answer:
         """Schedule a write of the pending output, and return an awaitable for the reply."""
         self.push(confirmed=True)
-        return Answer(pending, timeout, self._reading)
+        return Answer(pending, timeout, self._reading, self.protocol)
 
     def read_available(self) -> None:
         """Do nothing, because `ready` has already let the event loop read."""

@@ -7,9 +7,12 @@ import logging
 import sys
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ...protocol.shell import PROGRESS_CHECKS, stall_error
+
+if TYPE_CHECKING:
+    from .sockets import SocketShell
 
 if sys.platform == "linux":
     import fcntl
@@ -21,13 +24,15 @@ logger = logging.getLogger(__name__)
 
 
 async def unless_stalled(
-    operation: Awaitable[T], transport: asyncio.Transport, seconds: float, number: int | None
+    operation: Awaitable[T], shell: SocketShell, seconds: float, number: int | None
 ) -> T:
     """Await an operation, unless buffered output makes no progress for `seconds`.
 
-    Raises `stall_error(seconds, number)` in that case. If the system does not report progress, it
+    Raises the `stall_error` for `number` then. If the system does not report progress, it
     logs a warning instead and continues to wait, because the link may only be slow.
     """
+    transport = shell.transport
+    assert transport is not None
     loop, interval = asyncio.get_running_loop(), seconds / PROGRESS_CHECKS
     scope = asyncio.timeout(None)
     timer: asyncio.TimerHandle
@@ -57,7 +62,7 @@ async def unless_stalled(
             finally:
                 timer.cancel()
     except TimeoutError:
-        raise stall_error(seconds, number) from None
+        raise stall_error(seconds, number, shell.blocked) from None
 
 
 def _kernel_queue(transport: asyncio.Transport) -> object:

@@ -19,12 +19,14 @@ from inspect import isawaitable
 from multiprocessing.connection import Connection
 from typing import Any
 
+from minibroker.common.jobs import Handling
+
 from ...aio.shells import COMPLETED
 from ...exceptions import DecodeError, EncodeError, MessageStateError
 from ..common import GRACE
 from ..handlers import ErrorClasses
 from ..signals import STOP_SIGNALS, catch_signals
-from .records import Call, MessageCopy, Settlement, Setup
+from .records import Call, MessageCopy, Output, Settlement, Setup
 from .results import Failure, Success, awaited, reject_generator
 
 
@@ -98,7 +100,10 @@ class CallServer:
             if isinstance(argument, MessageCopy):
                 argument = argument.restore(channel)
             function, self._expected = self._functions[call.queue]
-            value = self._complete(function(argument))
+            with Handling(call.directory_id) as job:
+                value = self._complete(function(argument))
+        if job.routing_keys:
+            self._replies.send(Output(job.published_bytes, job.routing_keys))
         return value if call.needs_result else None
 
     def _complete(self, value: Any) -> Any:

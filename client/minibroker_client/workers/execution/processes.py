@@ -8,13 +8,15 @@ import sys
 from collections.abc import Callable, Collection
 from typing import Any
 
+from minibroker.common.jobs import current_job
+
 from ...aio.async_message import IncomingMessage
 from ...exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
 from ..common import RETRY_INTERVAL, first_of, logger
 from ..handlers import Handler
 from .child import Child
 from .executor import Executor, argument_for
-from .records import Call, MessageCopy, Settlement, Setup
+from .records import Call, MessageCopy, Output, Settlement, Setup
 from .results import Failure, Result, time_limit_error
 
 
@@ -64,9 +66,8 @@ class ProcessExecutor(Executor):
         try:
             async with asyncio.timeout(handler.timeout):
                 child.send(request)
-                while isinstance(reply := _unpickle(await child.receive()), Settlement):
-                    if not message.channel.closed:
-                        getattr(message, reply.method)(*reply.arguments)
+                while isinstance(reply := _unpickle(await child.receive()), Settlement | Output):
+                    _apply(reply, message)
         except BaseException as error:
             child.is_dismissed = not isinstance(error, WorkerCrashed)
             self._withdraw(child)
@@ -156,7 +157,7 @@ def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
     argument = argument_for(handler, message)
     if handler.pass_message:
         argument = MessageCopy.of(message)
-    call = Call(handler.queue, argument, bool(message.reply_to), {})
+    call = Call(handler.queue, argument, bool(message.reply_to), {}, message.channel._directory_id)
     if (propagate := sys.modules.get("opentelemetry.propagate")) is not None:
         propagate.inject(call.trace_context)
     try:
@@ -165,9 +166,17 @@ def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
         raise DecodeError(f"cannot pass the body to a child process: {error}") from error
 
 
-def _unpickle(data: bytes) -> Result | Settlement:
+def _apply(report: Settlement | Output, message: IncomingMessage) -> None:
+    if isinstance(report, Settlement):
+        if not message.channel.closed:
+            getattr(message, report.method)(*report.arguments)
+    elif (job := current_job.get()) is not None:
+        job.published_bytes, job.routing_keys = report.size, report.routing_keys
+
+
+def _unpickle(data: bytes) -> Result | Settlement | Output:
     try:
-        reply: Result | Settlement = pickle.loads(data)
+        reply: Result | Settlement | Output = pickle.loads(data)
     except Exception as error:  # noqa: BLE001 -- unpickling a result runs the application's code
         return Failure.of(EncodeError(f"cannot return the result from a child process: {error}"))
     return reply

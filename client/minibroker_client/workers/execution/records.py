@@ -42,6 +42,8 @@ class Call:
     argument: Any
     needs_result: bool
     trace_context: dict[str, str]
+    directory_id: str
+    """The data directory that the job came from, or an empty string."""
 
 
 @dataclass(slots=True)
@@ -77,6 +79,14 @@ class MessageCopy:
         if self.payload is not None:
             message.payload = self.payload
         return message
+
+
+@dataclass(slots=True)
+class Output:
+    """The messages that a handler has published to the data directory of its job."""
+
+    size: int
+    routing_keys: set[str]
 
 
 @dataclass(slots=True)

@@ -14,6 +14,7 @@ from ...aio.async_message import IncomingMessage
 from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
+from ...protocol.shell import because_blocked
 from ..common import GRACE
 from ..outcomes import REPLY_QUEUE_PREFIX
 from ..sessions import Session, Sessions
@@ -76,7 +77,7 @@ class Calls:
                 raise
             raise TimeoutError(
                 f"no reply from queue {call.queue!r} within {call.timeout:g} seconds: "
-                f"{self._consumers.error or call.status}"
+                f"{self._consumers.error or call.status}{because_blocked(self._sessions.blocked)}"
             ) from None
         finally:
             del self._pending[call.id]

@@ -48,6 +48,8 @@ class Requests:
         finally:
             task.cancel()
         if not done:
+            if (blocked := self._sessions.blocked) is not None:
+                reason = f"{reason}: {blocked}"
             raise TimeoutError(f"{failure} within {seconds:g} seconds: {reason}")
         if task.cancelled():
             raise ConnectionLost(CLOSED)
