@@ -124,7 +124,7 @@ class Forwarder:
             return
         queue = next(iter(self._to_fill))
         held = next(iter(self._lines.get(queue, ())), None)
-        if held is not None and self._accepts(queue, held):
+        if held is not None and self._may_forward(queue, held):
             self._retry(held)
         else:
             del self._to_fill[queue]
@@ -163,7 +163,7 @@ class Forwarder:
         for queue in (*targets, *route.replies):
             if ("queue", queue.name) in held.accepted_by:
                 continue
-            if isinstance(queue, Queue) and not self._accepts(queue, held):
+            if isinstance(queue, Queue) and not self._may_forward(queue, held):
                 plan.full.append(queue)
             else:
                 accepting.append(queue)
@@ -180,13 +180,9 @@ class Forwarder:
             )
         return plan
 
-    def _accepts(self, queue: Queue, held: HeldLetter) -> bool:
-        if queue.is_awaited and next(iter(self._lines[queue])) is not held:
-            return False
-        source, size = held.source, len(held.entry.message.body)
-        if queue is source:  # its held letters must not use up the room that they wait for
-            return not queue.overflows(1 - len(source.held), size - source.held_bytes)
-        return queue.settings.overflow == "drop-head" or not queue.overflows(1, size)
+    def _may_forward(self, queue: Queue, held: HeldLetter) -> bool:
+        is_next = not queue.is_awaited or next(iter(self._lines[queue])) is held
+        return is_next and queue.verdict(len(held.entry.message.body), held).accepts
 
     def _apply(self, held: HeldLetter, plan: _Plan) -> None:
         """Give a held letter to the targets that accept it, and wait for the others."""
@@ -269,7 +265,7 @@ class Forwarder:
         assert not self.has_work, "work was recorded but not flushed"
         for queue, line in self._lines.items():
             assert queue.is_awaited
-            is_stalled = self._accepts(queue, next(iter(line))) and queue not in self._to_fill
+            is_stalled = self._may_forward(queue, next(iter(line))) and queue not in self._to_fill
             assert not is_stalled, f"{queue!r} has room for a held dead letter"
         for letters in (*self._lines.values(), *self._watchers.values(), self._to_route):
             assert all(each.source.held.get(each.entry.seq) is each for each in letters)

@@ -55,7 +55,7 @@ MoveTarget: TypeAlias = Callable[[Message], PlannedMove | SkipReason]
 
 
 def _plan_direct(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | SkipReason:
-    if queue.would_reject(message):
+    if not queue.verdict(len(message.body)).accepts:
         return f"queue '{queue.name}' is full"
     return PlannedMove(vhost, message, (queue,))
 
@@ -66,7 +66,7 @@ def _plan_routed(vhost: VHost, message: Message) -> PlannedMove | SkipReason:
         return f"exchange '{message.exchange}' does not exist"
     route = vhost.router.plan(exchange, message)
     for queue in route.queues:
-        if queue.would_reject(message):
+        if not queue.verdict(len(message.body)).accepts:
             return f"queue '{queue.name}' is full"
     if not route.queues and not route.holders:
         name = f"exchange '{exchange.name}'" if exchange.name else "the default exchange"

@@ -1,12 +1,13 @@
 """Predicts how a queue would handle a message on arrival.
 
-The logic mirrors `Queue.push`. Source: the TTL and length limit rules in semantics.md.
+Source: the TTL and length limit rules in semantics.md.
 """
 
 from __future__ import annotations
 
 from ..message import Message
-from ..queues import BaseQueue, Queue, QuorumQueue
+from ..queues import BaseQueue, Queue
+from ..queues.verdict import Limit
 from .records import QueueReport
 
 
@@ -15,8 +16,9 @@ def explain_queue(queue: BaseQueue, message: Message) -> QueueReport:
     result = QueueReport(queue.name, queue.kind, takes=True, notes=[])
     if not isinstance(queue, Queue):
         return result
-    full = _exceeded_limit(queue, message)
-    if full and queue.settings.overflow != "drop-head":
+    verdict = queue.verdict(max(len(message.body), 1))  # the body may be unknown here
+    full = _describe_limit(queue, verdict.limit)
+    if not verdict.accepts:
         result.takes = False
         result.notes.append(_describe_rejection(queue, full))
     elif queue.waiting:
@@ -52,19 +54,15 @@ def _explain_without_consumer(
         result.notes.append("stores it: its consumers are at their prefetch limit or on standby")
 
 
-def _exceeded_limit(queue: Queue, message: Message) -> str:
-    """Describe the length limit that the message would exceed, or return an empty string."""
-    settings = queue.settings
-    held, held_bytes = queue.held_count, queue.held_bytes if isinstance(queue, QuorumQueue) else 0
+def _describe_limit(queue: Queue, limit: Limit | None) -> str:
+    settings, held = queue.settings, queue.held_count
     suffix = f", {held} held for dead-lettering" if held else ""
-    count, max_length = queue.message_count, settings.max_length
-    if max_length is not None and count + held + 1 > max_length:
-        return f"max-length {max_length}, {count} ready{suffix}"
-    size = settings.max_length_bytes
-    # The body is unknown here, so assume at least one byte.
-    if size is not None and queue.ready_bytes + held_bytes + max(len(message.body), 1) > size:
+    if limit == "max-length":
+        return f"max-length {settings.max_length}, {queue.message_count} ready{suffix}"
+    if limit == "max-length-bytes":
+        size = settings.max_length_bytes
         return f"max-length-bytes {size}, {queue.ready_bytes} bytes ready{suffix}"
-    return "held dead letters are waiting for room" if queue.is_awaited else ""
+    return "held dead letters are waiting for room" if limit else ""
 
 
 def _describe_rejection(queue: Queue, full: str) -> str:

@@ -14,11 +14,13 @@ from .consumers import NO_CONSUMERS, Consumer, Consumers
 from .entry import Entry
 from .listeners import QueueListener, combine_listeners
 from .store import AbstractQueueStore
+from .verdict import HAS_ROOM, Verdict
 
 if TYPE_CHECKING:
     from ..connection import Connection
     from ..observers import QueueObserver
     from ..vhost import VHost
+    from .held import HeldLetter
 
 DELIVERY_BYTES = 200
 """Bytes charged to a connection's send budget per delivery, in addition to the message."""
@@ -134,9 +136,12 @@ class BaseQueue(ABC):
         """Add an at-least-once dead letter, for which the caller has found room."""
         self.push(message)
 
-    def would_reject(self, message: Message) -> bool:
-        """Return whether `push` would reject the message right now."""
-        return False
+    def verdict(self, size: int, letter: HeldLetter | None = None) -> Verdict:
+        """Return whether the queue would accept a body of `size` bytes now, and why not.
+
+        `letter` is the held dead letter that is being offered, if it is the first in its line.
+        """
+        return HAS_ROOM
 
     def dispatch(self, resumed: Consumer | None = None) -> None:  # noqa: B027 -- the base class stores nothing
         """Deliver ready entries in order to the waiting consumers, round-robin.

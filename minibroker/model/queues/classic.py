@@ -22,10 +22,12 @@ from .entry import Entry, ExtendedEntry, new
 from .paged import Page, PagedFifo, PageOrEntry
 from .ready import Fifo, PriorityLevels, ReadyEntries
 from .store import AbstractQueueStore
+from .verdict import HAS_ROOM, Limit, Verdict
 
 if TYPE_CHECKING:
     from ..connection import Connection
     from ..vhost import VHost
+    from .held import HeldLetter
 
 EXPIRY_BATCH = 1024
 """Maximum entries expired per batch, so that a paged backlog is never loaded all at once."""
@@ -170,7 +172,8 @@ class Queue(BaseQueue):
 
     def _push_slow_path(self, message: Message, admitted: bool = False) -> bool:
         # Most queues use drop-head; checking that first saves a call per message.
-        if self.settings.overflow != "drop-head" and not admitted and self.would_reject(message):
+        may_reject = self.settings.overflow != "drop-head" and not admitted
+        if may_reject and not self.verdict(len(message.body)).accepts:
             if self.observer is not None:
                 self.observer.on_overflow_reject(message)
             dead_letters = self.settings.overflow == "reject-publish-dlx"
@@ -195,12 +198,16 @@ class Queue(BaseQueue):
             self._expire(self.vhost.now(), self.vhost.work_batch_size)
         return True
 
-    def would_reject(self, message: Message) -> bool:
-        """Return whether the message would exceed a limit and the overflow mode
-        rejects publishes.
-        """
-        rejects = self.settings.overflow != "drop-head"
-        return rejects and (self.is_awaited or self.overflows(1, len(message.body)))
+    def verdict(self, size: int, letter: HeldLetter | None = None) -> Verdict:
+        """Return whether the queue would accept a body of `size` bytes now; see `BaseQueue`."""
+        entries = 1
+        if letter is not None and letter.source is self:
+            # Its held letters must not use up the room that they wait for.
+            entries, size = 1 - len(letter.source.held), size - letter.source.held_bytes
+        limit = self._exceeded_limit(entries, size)
+        if limit is None and self.is_awaited and letter is None:
+            limit = "held-dead-letters"
+        return HAS_ROOM if limit is None else Verdict(self.settings.overflow == "drop-head", limit)
 
     def set_awaited(self, is_awaited: bool) -> None:
         """Set whether held dead letters wait for room in this queue."""
@@ -457,7 +464,7 @@ class Queue(BaseQueue):
         if self.settings.overflow != "drop-head":
             return taken
         try:
-            while self.ready and self.overflows(0, 0):
+            while self.ready and self._exceeded_limit(0, 0):
                 if len(taken) >= self.vhost.work_batch_size:
                     self.defer()
                     break
@@ -468,16 +475,18 @@ class Queue(BaseQueue):
             self.defer(error)
         return taken
 
-    def overflows(self, entries: int, size: int) -> bool:
-        """Return whether adding `entries` messages of `size` total bytes would exceed a limit.
+    def _exceeded_limit(self, entries: int, size: int) -> Limit | None:
+        """Return the limit that `entries` more messages of `size` total bytes would exceed.
 
         Only ready entries and their bodies count.
         """
         settings = self.settings
         if settings.max_length is not None and len(self.ready) + entries > settings.max_length:
-            return True
+            return "max-length"
         limit = settings.max_length_bytes
-        return limit is not None and self.tracks_bytes and self.ready_bytes + size > limit
+        if limit is not None and self.tracks_bytes and self.ready_bytes + size > limit:
+            return "max-length-bytes"
+        return None
 
     def _schedule_head_timer(self) -> None:
         """Set the timer to the head's expiry time. Classic queues expire entries only

@@ -23,6 +23,7 @@ from .consumers import Consumer
 from .entry import Entry, ExtendedEntry
 from .held import DUE_BY_REASON, HeldLetter
 from .ready import CYCLE_LENGTH, PriorityLevels, ReadyEntries, TwoPriorityLevels
+from .verdict import Limit
 
 DEFAULT_PREFETCH = 2000
 """The prefetch count used for a consumer that requests no limit."""
@@ -379,11 +380,11 @@ class QuorumQueue(Queue):
             return False
         return len(self.held) >= HELD_LIMIT or self.held_bytes >= HELD_BYTES_LIMIT
 
-    def overflows(self, entries: int, size: int) -> bool:
-        """Return whether more messages would exceed a limit. Held dead letters count, too."""
+    def _exceeded_limit(self, entries: int, size: int) -> Limit | None:
+        """Return the limit that more messages would exceed. Held dead letters count, too."""
         if self.at_least_once:
             entries, size = entries + len(self.held), size + self.held_bytes
-        return super().overflows(entries, size)
+        return super()._exceeded_limit(entries, size)
 
     # -- Contents
 
