@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -109,6 +109,8 @@ class Broker:
             Publishers are blocked before it is exceeded, as on a full disk.
         disk_free_limit: Publishers are blocked while the data directory's disk has less free space
             than this, in the same units.
+        drop_oldest: The queues that drop their oldest messages at `disk_limit`, so that publishers
+            are not blocked: a list of names, or a comma-separated string.
 
     Raises:
         TypeError: A setting has the wrong type.
@@ -145,12 +147,13 @@ class Broker:
         history: int = 0,
         disk_limit: int | str | None = None,
         disk_free_limit: int | str | None = None,
+        drop_oldest: str | Collection[str] | None = None,
     ) -> None:
         _check_history(history)
         _check_number("memory_limit", memory_limit, "bytes")
         _check_number("blocked_timeout", blocked_timeout, "seconds")
         _check_number("segment_size", segment_size, "bytes")
-        limits = DiskLimits.parse(disk_limit, disk_free_limit)
+        limits = DiskLimits.parse(disk_limit, disk_free_limit, drop_oldest)
         options = DurabilityOptions(fsync, compress, int(segment_size), limits)
         if data is None and limits != NO_LIMITS:
             warn_user("disk_limit and disk_free_limit have no effect without a data directory")
@@ -1177,7 +1180,10 @@ class Broker:
         return self._durability.committer.writer.space.limits.free if self._durability else 0
 
     def require_disk_limits(
-        self, disk_limit: int | str | None = None, disk_free_limit: int | str | None = None
+        self,
+        disk_limit: int | str | None = None,
+        disk_free_limit: int | str | None = None,
+        drop_oldest: str | Collection[str] | None = None,
     ) -> None:
         """Apply disk limits that are stricter than the current ones.
 
@@ -1186,12 +1192,15 @@ class Broker:
         Args:
             disk_limit: The maximum size of the data directory.
             disk_free_limit: The minimum free space on its disk.
+            drop_oldest: Further queues that drop their oldest messages at `disk_limit`.
 
         Raises:
             ValueError: A value is invalid.
         """
         if self._durability is not None:
-            self._durability.require_limits(DiskLimits.parse(disk_limit, disk_free_limit))
+            self._durability.require_limits(
+                DiskLimits.parse(disk_limit, disk_free_limit, drop_oldest)
+            )
 
     def require_fsync(self, fsync: str) -> None:
         """Switch to an fsync policy if it is stronger than the current one.

@@ -50,12 +50,12 @@ GROUPS = {
 }  # fmt: skip
 """The sections of `minibroker --help`."""
 LATER_OPTIONS = {
-    "minibroker serve": [{"--web-mqtt-port", "--web-mqtt-path"}],
+    "minibroker serve": [{"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"}],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},
         {
             "--app", "--wait-for", "--explore", "--explore-option", "--reset", "--supervised",
-            "--case", "--baseline", "--update-baseline",
+            "--case", "--baseline", "--update-baseline", "--drop-oldest",
         },
     ],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],

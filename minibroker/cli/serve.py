@@ -158,6 +158,8 @@ class BrokerProcess:
                     f"--{name} requires --test; use it only for tests, because any client "
                     "that can reach a test broker has full control over it"
                 )
+        if values["drop-oldest"] and values["disk-limit"] is None:
+            raise OptionError("--drop-oldest requires --disk-limit")
         for name in DISK_LIMITS:
             if values[name] is not None and values["data"] is None:
                 logger.warning("%s has no effect without --data", name)
@@ -229,7 +231,8 @@ class BrokerProcess:
         """Open the broker, at the start or after `close_broker`. Raises `OptionError`."""
         with ExitStack() as locks:
             self.broker = self._open_broker(locks)
-            self.broker.require_disk_limits(*[self.values[name] for name in DISK_LIMITS])
+            limits = [self.values[name] for name in (*DISK_LIMITS, "drop-oldest")]
+            self.broker.require_disk_limits(*limits)
             self._while_open = locks.pop_all()
 
     def close_broker(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 UNITS = {
     "": 1, "k": 10**3, "m": 10**6, "g": 10**9, "t": 10**12,
@@ -26,3 +27,14 @@ def parse_size(text: str) -> int:
     if match is None or match[2] not in UNITS:
         raise ValueError("expected a size such as 512MB or 1GiB")
     return round(float(match[1]) * UNITS[match[2]])
+
+
+def parse_names(option: str, value: object) -> list[str]:
+    """Parse a comma-separated string or a collection of names. Raises `ValueError` otherwise."""
+    if isinstance(value, str):
+        value = [each.strip() for each in value.split(",")]
+    if value is None:
+        return []
+    if isinstance(value, Collection) and all(each and isinstance(each, str) for each in value):
+        return list(value)
+    raise ValueError(f"{option} must be a list of names or a comma-separated string, not {value!r}")

@@ -15,7 +15,9 @@ from .conversions import base, exceptions, pyamqp
 from .shared_connection import SharedConnection
 
 SCHEME = "minibroker+file"
-STORAGE_OPTIONS = ("compress", "disk_free_limit", "disk_limit", "fsync", "max_message_size")
+STORAGE_OPTIONS = (
+    "compress", "disk_free_limit", "disk_limit", "drop_oldest", "fsync", "max_message_size",
+)  # fmt: skip
 """The transport options and URL parameters that are passed to `shared.connect`."""
 URL_PARAMETERS = (*STORAGE_OPTIONS, "shared")
 """`shared` has no effect. It is accepted so that a prefix is enough to adapt the client's URL."""

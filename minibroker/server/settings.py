@@ -340,6 +340,8 @@ OPTIONS = (
            "directory exceeds this size, such as 500MB"),
     Option("disk-free-limit", _size_or_off, "SIZE", "with --data: block publishers while the disk "
            "has less free space than this"),
+    Option("drop-oldest", _non_empty, "QUEUE", "with --disk-limit: drop this queue's oldest "
+           "messages instead of blocking publishers; repeatable", repeatable=True),
     Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
            + ", ".join(PROFILES), DEFAULT),
     Option("bitnami", _boolean, "YES", "read the environment variables of Bitnami's RabbitMQ "

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import socket
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Any, Literal
 
 from ..common.real_time import monotonic
+from ..common.text_values import parse_names
 from ..common.unix_sockets import unix_socket
 from ..errors import LogError, LogLocked
 from . import handshake
@@ -39,6 +41,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
     compress: str | None = None,
     disk_limit: int | str | None = None,
     disk_free_limit: int | str | None = None,
+    drop_oldest: str | Collection[str] | None = None,
     max_message_size: int | str | None = None,
     timeout: float | None = 5,
 ) -> socket.socket:
@@ -53,6 +56,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
         compress: "lz4" to enable compression. `None` accepts a running broker's setting.
         disk_limit: The maximum size of the directory, unless the broker has a stricter limit.
         disk_free_limit: The minimum free disk space, unless the broker has a stricter limit.
+        drop_oldest: The queues that drop their oldest messages at `disk_limit`.
         max_message_size: The maximum message size, unless the broker has a higher limit.
         timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
 
@@ -73,6 +77,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
     request = {
         "service": service, "fsync": fsync, "compress": compress, "disk_limit": disk_limit,
         "disk_free_limit": disk_free_limit, "max_message_size": max_message_size,
+        "drop_oldest": parse_names("drop_oldest", drop_oldest) or None,
     }  # fmt: skip
     launch: Launch | None = None
     while True:

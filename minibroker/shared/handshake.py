@@ -25,7 +25,7 @@ from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown
 from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
-DISK_LIMITS = "disk_limit", "disk_free_limit"
+DISK_LIMITS = "disk_limit", "disk_free_limit", "drop_oldest"
 LIMITS = *DISK_LIMITS, "max_message_size"
 """Request fields that a server lists as `applied` in its reply, because older ones ignore them."""
 NO_ACCESS = "connecting to a shared data directory requires write access"

@@ -57,7 +57,9 @@ class Storage(Protocol):
     def _require_compression(self, compress: str | None) -> None:
         """Enable compression, unless `compress` is `None`."""
 
-    def require_disk_limits(self, disk_limit: str | None, disk_free_limit: str | None) -> None:
+    def require_disk_limits(
+        self, disk_limit: str | None, disk_free_limit: str | None, drop_oldest: list[str] | None
+    ) -> None:
         """Apply disk limits that are stricter than the current ones."""
 
     def _require_message_size(self, max_message_size: int | str | None) -> None:

@@ -206,6 +206,16 @@ def test_disk_limit_acts_like_a_full_disk(data, start):
     application.put(-1, 10_000)
 
 
+def test_drop_oldest_keeps_the_newest_messages_within_the_disk_limit(data, start):
+    application = start(data, disk_limit="1MB", drop_oldest="jobs", fsync="never")
+    for number in range(60):
+        application.put(number, 20_000)
+    assert sum(sizes(data).values()) <= 1_000_000
+    kept = application.take_all()
+    assert kept == sorted(kept)
+    assert kept[-20:] == list(range(40, 60))
+
+
 def test_disk_free_limit_acts_like_a_full_disk(disk, start):
     application = start(disk.data, disk_free_limit="2MB")
     backlog = application.put_until_full(0, 10_000)

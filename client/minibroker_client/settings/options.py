@@ -124,6 +124,9 @@ OPTIONS = (
     Option("compress", "file", "`lz4`, or None"),
     Option("disk_limit", "file", "the maximum size of the data directory, such as `500MB`"),
     Option("disk_free_limit", "file", "the free disk space below which publishers are blocked"),
+    Option("drop_oldest", "file",
+           "the queues that drop their oldest messages at `disk_limit`, as a list or separated by "
+           "commas"),
     Option("max_message_size", "file",
            "a higher [message size limit](limits.md#maximum-message-size-and-queue-limits), such "
            "as `64MB`"),

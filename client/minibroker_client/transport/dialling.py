@@ -71,7 +71,7 @@ def dial_directory(address: Address) -> socket.socket:
         return shared.connect(
             directory_of(address), fsync=options.get("fsync", "always"),
             compress=options.get("compress"), disk_limit=options.get("disk_limit"),
-            disk_free_limit=options.get("disk_free_limit"),
+            disk_free_limit=options.get("disk_free_limit"), drop_oldest=options.get("drop_oldest"),
             max_message_size=options.get("max_message_size"), timeout=address.connect_timeout,
         )  # fmt: skip
 

@@ -61,7 +61,9 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
     try:
         broker.require_fsync(fsync)
         broker._require_compression(options.get("compress"))
-        broker.require_disk_limits(options.get("disk_limit"), options.get("disk_free_limit"))
+        broker.require_disk_limits(
+            *map(options.get, ("disk_limit", "disk_free_limit", "drop_oldest"))
+        )
         broker._require_message_size(options.get("max_message_size"))
     except BaseException:
         release()

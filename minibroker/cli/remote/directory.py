@@ -8,6 +8,7 @@ from pathlib import Path
 from minibroker_client.settings.paths import parse_file_url
 
 from ...shared import connect, files
+from ...shared.handshake import LIMITS
 from ...storage.segments.lock import LOCK_FILE
 from ...storage.segments.segment import is_segment
 
@@ -38,7 +39,7 @@ class DataDirectory:
         """
         self._ensure_exists()
         # The application's own URL may be given, and its clients may join a broker started here.
-        names = "compress", "disk_free_limit", "disk_limit", "fsync", "max_message_size"
+        names = "compress", "fsync", *LIMITS
         storage = {name: self._options.get(name) for name in names}
         connection = HTTPConnection("localhost")
         connection.sock = connect(self.path, "http", timeout=timeout, **storage)

@@ -19,7 +19,9 @@ from ..journal.journal_records import JournalRecord, limits_set, make_record
 from ..journal.kinds import NEXT_PLACE
 from ..journal.opening import OpenedLog
 from ..segments.rewrite import Rewrite, select_for_rewrite
+from ..segments.segment import Segment
 from .disk_space import CHECKPOINT_BYTES_PER_ENTRY
+from .dropping import Dropper
 from .pacing import Pacer
 from .writer import LogWriter
 
@@ -71,6 +73,9 @@ class Compactor:
         self._next_full_disk_checkpoint = 0.0
         self._syncs_seen = -1
         """The number of fsyncs at the time of the last compaction run."""
+        self.dropper = Dropper(writer)
+        self._drops_again = False
+        """Whether the last round of drops has left the log too close to its size limit."""
         self._deletable: list[str] = []
         self._logged_warnings: set[str] = set()
         """The warnings logged since the last checkpoint, so that retries do not repeat them."""
@@ -107,6 +112,11 @@ class Compactor:
             self._free_space()
         elif not writer.failed:
             self.compact()
+        self._drops_again = False
+        while not writer.failed and self.space.must_drop and self._drop_for_space():
+            if self.log.concurrent:  # The worker continues after the next commit.
+                self._drops_again = self.space.must_drop
+                return
 
     def run_guarded(self, work: Callable[[], None]) -> None:
         """Run a compaction task. If it fails, log a warning and retry later.
@@ -217,14 +227,44 @@ class Compactor:
     def _free_space(self) -> None:
         """Compact a full directory at once, before further acks use up the reserve."""
         if self._should_checkpoint_for_space():
-            self._next_full_disk_checkpoint = self.now() + RETRY_DELAY
-            self.make_checkpoint()
+            self._checkpoint_for_space()
             if self.writer.failed:
                 return
-            self.log.start_segment()
-            self._next_step = 0
         self.compact()
         self.writer.check_space()
+
+    def _drop_for_space(self) -> bool:
+        """Reclaim unused space, or else drop some messages. Return whether any were dropped."""
+        if self._should_checkpoint_for_space():
+            self._checkpoint_for_space()
+        self._delete_unused_segments()
+        while (self.space.must_drop or self._rewrite is not None) and self._rewrite_step():
+            pass
+        segment = self.dropper.drop_round() if self.space.must_drop else None
+        if segment is not None:
+            self._reclaim(segment)
+        self.writer.check_space()
+        return segment is not None
+
+    def _reclaim(self, segment: Segment) -> None:
+        """Free a segment's unused space, even if other queues keep most of the segment live."""
+        if segment.end > self.checkpoint or segment is self.log.segments[-1]:
+            self._checkpoint_for_space()
+        self.writer.write(sync=True)
+        if self.writer.failed:
+            return
+        self._delete_unused_segments()
+        is_finished = segment.end <= self.checkpoint and segment in self.log.segments[:-1]
+        if is_finished and self._begin_rewrite([segment]):
+            while self._rewrite is not None:
+                self._rewrite_step()
+
+    def _checkpoint_for_space(self) -> None:
+        self._next_full_disk_checkpoint = self.now() + RETRY_DELAY
+        self.make_checkpoint()
+        if not self.writer.failed:
+            self.log.start_segment()
+            self._next_step = 0
 
     def _should_checkpoint_for_space(self) -> bool:
         """Return whether a checkpoint would allow more space to be reclaimed than it takes."""
@@ -246,7 +286,7 @@ class Compactor:
         """
         if self.writer.failed:
             return None
-        if self.log.end >= self._checkpoint_due or self.log.needs_roll:
+        if self.log.end >= self._checkpoint_due or self.log.needs_roll or self._drops_again:
             return 0
         if self._rewrite is None and self._syncs_seen == self.writer.progress.syncs:
             return None
@@ -332,7 +372,7 @@ class Compactor:
     def _rewrite_step(self) -> int:
         """Rewrite one slice. Return the number of bytes copied, or 0 if there is nothing to do."""
         try:
-            if self._rewrite is None and not self._begin_rewrite():
+            if self._rewrite is None and not self._begin_rewrite(self._select()):
                 return 0
             return next(self._steps, 0) or self._finish_rewrite()
         except (OSError, LogCorrupt) as error:
@@ -342,11 +382,13 @@ class Compactor:
             self._abort_rewrite()
             return 0
 
-    def _begin_rewrite(self) -> bool:
+    def _select(self) -> list[Segment]:
         with self.writer.lock:
             # On a full disk, only the space from the disk reserve is available.
             max_bytes = None if self.space.shortage is None else self.space.working_space // 4
-            old = select_for_rewrite(self.log, self.checkpoint, max_bytes)
+            return select_for_rewrite(self.log, self.checkpoint, max_bytes)
+
+    def _begin_rewrite(self, old: list[Segment]) -> bool:
         if not old:
             return False
         pacer = Pacer(self.writer)

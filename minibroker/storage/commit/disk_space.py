@@ -59,6 +59,8 @@ class DiskSpace:
         log.files = FilesWithReserve(self.reserve)
         self.shortage: str | None = None
         """The reason why the directory is full, or `None` if it is not."""
+        self.drop_obstacle = ""
+        """The reason why the `drop_oldest` queues cannot free any space, if they cannot."""
         self.commit_at = UNLIMITED
         """The log position from which a direct write must measure, and commit if space is short."""
         self._measure_at = 0, 0.0
@@ -138,11 +140,13 @@ class DiskSpace:
         room = min(free, above_free, below_size)
         if self.shortage is None:
             self._set_job_allowance()
-        claimed = self._claim[0] if now < self._claim[1] else 0
+        claimed = self._claimed
         if not self.reserve.allocated:
             self.shortage = f"the disk is full: {self.reserve.error}"
         elif below_size <= claimed:
             self.shortage = f"the data directory has reached its disk_limit of {limits.size} bytes"
+            if self.drop_obstacle:
+                self.shortage += f", and drop_oldest cannot help: {self.drop_obstacle}"
         elif above_free <= claimed:
             self.shortage = f"the free space has reached the disk_free_limit of {limits.free} bytes"
         elif free < claimed:
@@ -219,6 +223,25 @@ class DiskSpace:
         self.measure()
         if self.shortage is None:
             self._claim = 0, 0.0
+
+    @property
+    def must_drop(self) -> bool:
+        """Whether the `drop_oldest` queues must make room. They start a segment early."""
+        return bool(self.limits.drop_oldest) and self._log.size > self._drop_threshold
+
+    @property
+    def live_excess(self) -> int:
+        """The bytes of messages that must be dropped, even after a complete compaction."""
+        return self._log.live_bytes - self._drop_threshold
+
+    @property
+    def _drop_threshold(self) -> int:
+        return self._usable_size - self.checkpoint_size - self._claimed - self._log.segment_size
+
+    @property
+    def _claimed(self) -> int:
+        size, until = self._claim
+        return size if self._now() < until else 0
 
     @property
     def _usable_size(self) -> int:

@@ -9,11 +9,12 @@ The `fsync` option has three forms:
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from math import inf
 
 from ...clock import parse_duration
-from ...common.text_values import parse_size
+from ...common.text_values import parse_names, parse_size
 from ..segments.log import SEGMENT_SIZE
 
 MIN_DISK_LIMIT = 1_000_000
@@ -62,19 +63,32 @@ class DiskLimits:
     """The maximum size of the log's files."""
     free: int = 0
     """The minimum free space on the disk."""
+    drop_oldest: frozenset[str] = frozenset()
+    """The names of the queues that drop their oldest messages to stay within `size`."""
 
     @classmethod
-    def parse(cls, disk_limit: int | str | None, disk_free_limit: int | str | None) -> DiskLimits:
+    def parse(
+        cls,
+        disk_limit: int | str | None,
+        disk_free_limit: int | str | None,
+        drop_oldest: str | Collection[str] | None = None,
+    ) -> DiskLimits:
         """Parse the `Broker` arguments of these names. Raises `ValueError` if one is invalid."""
-        size = _parse_limit("disk_limit", disk_limit)
+        size, names = (
+            _parse_limit("disk_limit", disk_limit),
+            parse_names("drop_oldest", drop_oldest),
+        )
         if size is not None and size < MIN_DISK_LIMIT:
             raise ValueError(f"disk_limit must be at least 1MB, not {size} bytes")
-        return cls(size or 0, _parse_limit("disk_free_limit", disk_free_limit) or 0)
+        if names and size is None:
+            raise ValueError("drop_oldest requires a disk_limit")
+        free = _parse_limit("disk_free_limit", disk_free_limit)
+        return cls(size or 0, free or 0, frozenset(names))
 
     def combined(self, other: DiskLimits) -> DiskLimits:
-        """Return the stricter value of each limit."""
+        """Return the stricter value of each limit, and the `drop_oldest` queues of both."""
         size = min(self.size, other.size) or self.size or other.size
-        return DiskLimits(size, max(self.free, other.free))
+        return DiskLimits(size, max(self.free, other.free), self.drop_oldest | other.drop_oldest)
 
 
 def _parse_limit(name: str, value: int | str | None) -> int | None:

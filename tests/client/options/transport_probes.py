@@ -172,6 +172,11 @@ def disk_free_limit(site):
     assert "disk" in site.broker.blocked
 
 
+def drop_oldest(site):
+    site.connect("readings", disk_limit="1MB")
+    assert site.broker._durability.committer.writer.space.limits.drop_oldest == {"readings"}
+
+
 def max_message_size(site):
     site.connect("64MB")
     assert site.broker.connect().channel().max_message_size == 64_000_000

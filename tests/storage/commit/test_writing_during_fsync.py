@@ -248,7 +248,7 @@ def test_rewrite_keeps_a_message_whose_ack_is_written_but_not_synced(world, chan
     put(world, channel, "last")
     while_waiting_for_disk(world, once(lambda: take(world, channel)))
     with world.writer.exclusive_commit():
-        assert world.compactor._begin_rewrite()
+        assert world.compactor._begin_rewrite(world.compactor._select())
         stop_hooking(world)
         assert len(world.compactor._rewrite._positions) == 2
 
