@@ -152,6 +152,6 @@ def _admits(channel: Channel, role: int, route: Route, size: int) -> bool:
         return False
     if role == COPY:
         return channel.journal.committer.admit_copy(size)
-    # The one unacked message may be the publisher's own job.
-    is_idle = all(not each.message_count and each.unacked <= 1 for each in route.queues)
-    return channel.journal.committer.admit_job_output(size, is_idle and not route.holders)
+    # One unacked message may be the publisher's own job.
+    waiting = [each.message_count + max(each.unacked - 1, 0) for each in route.queues]
+    return channel.journal.committer.admit_job_output(size, None if route.holders else max(waiting))

@@ -52,8 +52,11 @@ class AbstractCommitter:
         """Return whether `size` bytes that replace a stored message fit into a full directory."""
         return True
 
-    def admit_job_output(self, size: int, target_is_idle: bool) -> bool:
-        """Return whether `size` bytes that a job publishes fit into a full directory."""
+    def admit_job_output(self, size: int, waiting: int | None) -> bool:
+        """Return whether `size` bytes that a job publishes fit into a full directory.
+
+        `waiting` is the length of the longest destination queue, or None if the message is delayed.
+        """
         return True
 
     # -- Hints that a commit is urgent. They do nothing by default.

@@ -14,6 +14,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from ..common.worker_headers import WORKER_TAG_PREFIX
 from ..errors import (
     AMQPError,
     ChannelException,
@@ -110,6 +111,8 @@ class MethodConnection(ServerConnection):
         """The last `channel.close-ok` frame of each channel number that has not been reopened."""
         self.deferred: tuple[ServerChannel, PublishDeferred] | None = None
         """The publish that is waiting for disk space. No later frame is handled before it."""
+        self.parked: dict[int, tuple[ServerChannel, PublishDeferred]] = {}
+        """The publishes of jobs that hold up only their own channel, by channel number."""
         self.in_flight_allowance = 0
         """Message bytes that are still accepted on a full disk. See `directory_output`."""
         self.awaits_receipt = False
@@ -189,6 +192,11 @@ class MethodConnection(ServerConnection):
     # -- Publishes that wait for disk space
 
     def _defer(self, channel: ServerChannel, publish: PublishDeferred) -> None:
+        model = channel.model
+        # Other jobs on the connection may be the ones that free the disk.
+        if publish.is_from_job and model._confirm_mode and model.connection._marks_jobs:
+            self.parked[channel.number] = channel, publish
+            return
         if not self._was_in_flight(publish):
             self.deferred = channel, publish
             self.hold(b"", blocked=True)
@@ -214,13 +222,53 @@ class MethodConnection(ServerConnection):
         except AMQPError as error:
             self.handle_error(channel, error, 60, 40)
 
+    def is_behind_parked(self, number: object) -> bool:
+        """Return whether a channel has a parked publish, which then holds up all further input."""
+        if type(number) is int and number in self.parked:
+            self.deferred = self.parked.pop(number)
+        return self.deferred is not None
+
     def stays_blocked(self) -> bool:
         """Return whether the client must still wait, and renew its claim for disk space."""
         if self.deferred is None:
             return self.flow_control.blocks_all
+        return self._must_wait_for_space(self.deferred[1])
+
+    def _must_wait_for_space(self, publish: PublishDeferred) -> bool:
         with suppress(PublisherRefused):  # the retry reports it
-            return not self.deferred[1].recheck() and self.flow_control.should_wait
+            return not publish.recheck() and self.flow_control.should_wait
         return False
+
+    def take(self) -> list[Piece]:
+        """Return and clear the pending output, after repeating the parked publishes that fit."""
+        if self.parked or self.flow_control.blocked or self.blocked_sent:
+            with self.lock:
+                self.poll_broker()
+                for number, (channel, publish) in list(self.parked.items()):
+                    if number in self.parked and not self._must_wait_for_space(publish):
+                        del self.parked[number]
+                        self._retry(channel, publish)
+                self._notify_jobs()
+        return super().take()
+
+    def _notify_jobs(self) -> None:
+        """Report a full directory to a `Worker`, or a client whose job waits, but keep reading."""
+        model = self.model
+        if model is None or not model._marks_jobs or self.state is not OPEN:
+            return
+        tags = (tag for channel in model.channels for tag in channel.consumers)
+        is_affected = self.flow_control.is_disk_full and (
+            bool(self.parked) or any(tag.startswith(WORKER_TAG_PREFIX) for tag in tags)
+        )
+        if is_affected or self.parked:
+            self.flow_control.call_when_unblocked(self.owner.wake)
+        if self.is_blocked or self.peer.via_directory or is_affected == self.blocked_sent:
+            return
+        if is_affected:
+            self.blocked_sent = self.send_blocked(self.flow_control.blocked_reason or "")
+        else:
+            self.send_unblocked()
+            self.blocked_sent = False
 
     def consume_held(self, data: bytes) -> None:
         """Repeat any deferred publish, and then handle the input that follows it."""
@@ -397,7 +445,7 @@ class MethodConnection(ServerConnection):
             return False
         if self.accepts_detail and self.flow_control.is_disk_full:
             reason = self.flow_control.detail
-            if self.deferred is not None and self.deferred[1].is_from_job:
+            if self.parked or (self.deferred is not None and self.deferred[1].is_from_job):
                 reason = f"{reason}; {JOBS_ARE_BLOCKED}"
             reason = reason.encode(errors="replace")[:MAX_REASON].decode(errors="ignore")
         self.send(0, spec.ConnectionBlocked(reason))
@@ -415,6 +463,7 @@ class MethodConnection(ServerConnection):
         """Close the model connection and drop all channels."""
         super().close_model()
         self.channels.clear()
+        self.parked.clear()
         self.deferred = None
 
 

@@ -412,21 +412,31 @@ def test_output_that_can_never_fit_is_rejected_without_waiting(full):
             put_result(full.url, job.body * 40)
 
 
-@pytest.mark.parametrize("kind", ["file", pytest.param("shared", marks=pytest.mark.integration)])
-def test_pipeline_with_larger_intermediate_messages_drains_with_one_slot(data, kind):
-    with open_full(data, kind) as full, RpcClient(full.url) as client:
-        worker, finished = Worker(full.url), []
+@pytest.mark.parametrize(("concurrency", "parts"), [(1, 2), (3, 4)])
+def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, parts):
+    worker, client, finished = Worker(full.url, concurrency=concurrency), RpcClient(full.url), []
 
-        @worker.handler("jobs")
-        def split(body):
-            for _ in range(2):
-                client.send("parts", body)
+    @worker.handler("jobs")
+    def split(body):
+        for _ in range(parts):  # four of them exceed the space for jobs
+            client.send("parts", body)
 
-        worker.handler("parts")(lambda body: client.send("results", body[:10]))
-        worker.handler("results")(lambda body: finished.append(int(body)))
-        with worker:
-            wait_until(lambda: len(finished) == 2 * BACKLOG)
-    assert sorted(finished) == sorted([*range(BACKLOG)] * 2)
+    worker.handler("parts")(lambda body: client.send("results", body[:10]))
+    worker.handler("results")(lambda body: finished.append(int(body)))
+    with client, worker:
+        wait_until(lambda: len(finished) == parts * BACKLOG)
+    assert sorted(finished) == sorted([*range(BACKLOG)] * parts)
+
+
+def test_blocked_job_gets_an_error_that_names_the_limit(full):
+    def error():
+        with pytest.raises(TimeoutError) as raised:
+            [client.send("results", job.body, timeout=4 * SHORT) for _ in range(100)]
+        return str(raised.value)
+
+    with Connection(full.url) as connection, RpcClient(full.url) as client:
+        job = connection.channel().get("jobs")
+        wait_until(lambda: "disk_limit of 1000000" in error())
 
 
 def put(url):

@@ -115,7 +115,7 @@ class AMQPChannel(ProtocolChannel):
             body = body_bytes(body)
         shell = connection.shell
         shell.read_available()
-        if connection.blocked is not None:
+        if connection.blocked is not None and not connection.admits_caller():
             self.before_publish(timeout)
         if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
             self.wait_until_sent(timeout)

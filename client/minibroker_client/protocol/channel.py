@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.jobs import PRODUCER, role_in
 from minibroker.common.worker_headers import is_copy_of_failed_job
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
@@ -201,13 +200,12 @@ class ProtocolChannel(ReleasedMethods):
 
     def is_exempt(self, properties: Properties) -> bool:
         """Return whether a message may be sent although the broker is blocking publishers."""
-        if not self.connection.directory_is_full:
-            return False
-        if properties.delivery_mode != 2:
+        if self.connection.directory_is_full and (
+            properties.delivery_mode != 2
+            or (not self.directory_id and is_copy_of_failed_job(properties.headers))  # old broker
+        ):
             return True
-        if not self.directory_id:  # an older broker process
-            return is_copy_of_failed_job(properties.headers)
-        return role_in(self.directory_id) != PRODUCER
+        return self.connection.admits_caller()
 
     def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Wait for flow control ahead of `publish`. See `lifecycle.steps.SocketChannel`."""

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any
 
+from minibroker.common.jobs import PRODUCER, role_in
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 
@@ -146,6 +147,11 @@ class ProtocolConnection(OutputBuffer):
         """
         reason = (self.blocked or "").partition(": ")[0]
         return reason == "low on disk" and self.address.is_shared_directory
+
+    def admits_caller(self) -> bool:
+        """Return whether the caller handles a job of the full directory that blocks publishers."""
+        is_full = (self.blocked or "").startswith("low on disk: ")
+        return is_full and bool(self.directory_id) and role_in(self.directory_id) != PRODUCER
 
     def when_unblocked(self) -> PendingAnswer:
         """Return a pending result that completes when the broker unblocks the connection."""

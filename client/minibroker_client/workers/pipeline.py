@@ -1,7 +1,8 @@
 """Runs the later steps of a pipeline first while its data directory is full.
 
 A step whose output is larger than its input would otherwise use up the space for jobs, and then
-wait for more in every slot, although only the next step can free any.
+wait for more in every slot, although only the next step can free any. So it pauses after each such
+job, and leaves a slot for each other queue.
 """
 
 from __future__ import annotations
@@ -29,13 +30,27 @@ class Pipeline:
         """The worker's sources, by queue name."""
         self._scheduler = scheduler
 
+    def holds_back(self, source: Source) -> bool:
+        """Return whether a queue must leave a free slot to the others."""
+        if source.later_steps:
+            return True
+        if len(self.steps) == 1 or source.is_last_step or not source.running:
+            return False
+        if not (source.is_growing or _is_full(source.session)):  # its next jobs may fill it again
+            return False
+        free = self._scheduler.limit - len(self._scheduler.running)
+        return free <= sum(not each.running for each in self.steps.values())
+
     def on_finished(self, job: Job, output: Handling) -> None:
         """Pause the queue of a job that has grown a full directory, until its output is gone."""
         source = job.source
-        has_grown = output.published_bytes > len(job.message._delivery.message.body)
-        if has_grown and job.session.connection._shell.blocked is not None:
-            fed = (self.steps.get(key) for key in output.routing_keys)
-            source.later_steps.update(each for each in fed if each and not _leads_to(each, source))
+        if len(self.steps) > 1 and _is_full(job.session):
+            source.is_last_step = not output.routing_keys
+            fed = [*filter(None, map(self.steps.get, output.routing_keys))]
+            size = len(job.message._delivery.message.body)
+            source.is_growing = bool(fed) and output.published_bytes > size
+            if source.is_growing:
+                source.later_steps.update(each for each in fed if not _leads_to(each, source))
         for each in self.steps.values():
             if each.later_steps:
                 each.later_steps_changed.set()
@@ -56,7 +71,7 @@ class Pipeline:
             source.later_steps.clear()
 
     async def _has_backlog(self, step: Source, session: Session) -> bool:
-        if session.connection._shell.blocked is None:
+        if not _is_full(session):
             return False
         if self._scheduler.held(step):
             return True
@@ -65,6 +80,13 @@ class Pipeline:
         except ChannelException:
             return False
         return bool(declared.message_count or self._scheduler.held(step))
+
+
+def _is_full(session: Session | None) -> bool:
+    """Return whether a session's data directory has reported that it is full."""
+    if session is None or not session.connection.connected:
+        return False
+    return (session.connection._shell.blocked or "").startswith("low on disk: ")
 
 
 def _leads_to(step: Source, end: Source) -> bool:

@@ -152,7 +152,7 @@ class Scheduler:
         waiting, index = self._waiting, 0
         while index < len(waiting) and len(self.running) < self.limit:
             claim = waiting[index]
-            if claim.source.running < claim.source.limit and not claim.source.later_steps:
+            if claim.source.may_start():
                 del waiting[index]
                 self._grant(claim)
             else:

@@ -46,6 +46,12 @@ class Source:
         self.running = 0
         self.later_steps: set[Source] = set()
         """The queues that must be drained before this one starts another job; see `Pipeline`."""
+        self.session: Session | None = None
+        """The session of the latest delivery."""
+        self.is_last_step = False
+        """Whether the latest job has published nothing to a full data directory."""
+        self.is_growing = False
+        """Whether the latest job on a full directory has sent the next step more than it took."""
         jobs.pipeline.steps[handler.queue] = self
         self.crashes = CrashRecords(self.queues, self.limit)
         self.subscription = Subscription(
@@ -60,6 +66,10 @@ class Source:
         self.later_steps_changed = asyncio.Event()
         self._tolerated_wait = inf
         """The wait that caused the pause. The consumer resumes once waits are shorter."""
+
+    def may_start(self) -> bool:
+        """Return whether the queue may take a free slot."""
+        return self.running < self.limit and not self._jobs.pipeline.holds_back(self)
 
     def hold(self, job: Job) -> None:
         """Limit the wait of a job that has no slot."""
@@ -78,6 +88,7 @@ class Source:
             self._paused.set()
 
     def _receive(self, session: Session, message: IncomingMessage, first: bool = False) -> None:
+        self.session = session
         self._jobs.admit(Job(self, session, message, self._loop.time()), first)
 
     def _deadline(self, job: Job) -> float:

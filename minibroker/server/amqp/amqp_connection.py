@@ -81,7 +81,7 @@ class AMQPConnection(MethodConnection):
         channel = self.channels.get(number)
         if channel is None or channel.content is not None or channel.closing or len(data) - at < 21:
             return at  # 21 bytes is the size of an ack, and every publish is longer
-        if self.deferred is not None:
+        if self.deferred is not None or number in self.parked:
             return at
         size, code = _read_head(data, at + 3)
         after = at
@@ -115,8 +115,10 @@ class AMQPConnection(MethodConnection):
 
     def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, or return `LATER` if flow control blocks it."""
-        if self.deferred is not None or (
-            self.flow_control.blocks_all and self._must_wait(kind, number, payload)
+        if (
+            self.deferred is not None
+            or (self.parked and self.is_behind_parked(number))
+            or (self.flow_control.blocks_all and self._must_wait(kind, number, payload))
         ):
             self._blocked = True
             return LATER

@@ -110,6 +110,8 @@ class NativeChannel(ServerChannel):
         """Put the rest of a batch back into the input queue, to be published later."""
         if route is None:
             raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: a body before its route")
+        if index == len(payload[2]):
+            return
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
         role = [self.model._role] if self.model._role else []

@@ -93,8 +93,10 @@ class NativeConnection(MethodConnection):
     def _handle(self) -> None:
         payloads, self.work_left = self.payloads, WORK_PER_STEP
         while payloads and self.state is not CLOSED:
-            if self.deferred is not None or (
-                self.flow_control.blocks_all and self._must_wait(payloads[0])
+            if (
+                self.deferred is not None
+                or (self.parked and self.is_behind_parked(payloads[0][1]))
+                or (self.flow_control.blocks_all and self._must_wait(payloads[0]))
             ):
                 self.hold(b"", blocked=True)
                 return

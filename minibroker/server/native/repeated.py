@@ -68,6 +68,7 @@ class RepeatedFrames:
         return (
             connection.state is OPEN
             and connection.deferred is None
+            and channel.number not in connection.parked
             and channel.content is None
             and not (channel.closing or channel.model.closed or connection.full)
         )

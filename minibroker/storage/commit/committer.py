@@ -158,9 +158,9 @@ class Committer(AbstractCommitter):
             )
         return admitted
 
-    def admit_job_output(self, size: int, target_is_idle: bool) -> bool:
+    def admit_job_output(self, size: int, waiting: int | None) -> bool:
         """Return whether a job may publish `size` bytes. See `DiskSpace.may_grow`."""
-        return self.writer.space.may_grow(size, target_is_idle) and self.admit_copy(size)
+        return self.writer.space.may_grow(size, waiting) and self.admit_copy(size)
 
     def _on_measured(self, previous_shortage: str | None) -> None:
         if (self.writer.space.shortage is None) != (previous_shortage is None):

@@ -28,6 +28,8 @@ CHECKPOINT_BYTES_PER_ENTRY = 16
 COPY_OVERHEAD = 512
 """The approximate size of a dead letter's record with its `x-death` headers, without the body."""
 MIN_CLOSED_RESERVE = 256 << 10
+QUEUE_SHARE_DIVISOR = 32
+"""A queue that holds less than this part of the reserve accepts any job's message."""
 LIMIT_DIVISOR = 8
 """The reserve takes at most an eighth of a size limit."""
 
@@ -177,13 +179,13 @@ class DiskSpace:
         self._copy_budget -= size + COPY_OVERHEAD
         return True
 
-    def may_grow(self, size: int, target_is_idle: bool) -> bool:
+    def may_grow(self, size: int, waiting: int | None = None) -> bool:
         """Return whether a job may add `size` bytes to a full directory. Requires the broker lock.
 
-        All jobs share one allowance. A queue that is about to run dry gets a message beyond that,
-        or the first step of a pipeline could take the space that the later steps need to drain it.
+        All jobs share one allowance. A queue with few `waiting` messages gets more, or the first
+        step of a pipeline could take the space that the later steps need to drain it.
         """
-        if target_is_idle:
+        if waiting is not None and waiting * size <= self.working_space // QUEUE_SHARE_DIVISOR:
             return self._backlog_size <= 2 * self._max_backlog
         return self._backlog_size + size <= self._max_backlog
 

@@ -117,7 +117,7 @@ class Dropper:
         if queue.held_count or queue.vhost.dead_letters.postponed:
             return True
         targets = _stored_dead_letter_targets(queue)
-        if targets and not self._space.may_grow(0, target_is_idle=False):
+        if targets and not self._space.may_grow(0):
             return any(each.message_count or each.unacked for each in targets)
         return any(each.message_count and not _has_length_limit(each) for each in targets)
 

@@ -269,7 +269,10 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
                 if self.protocol.closed or not (self._reading.is_reading and readable(self._fd)):
                     break
                 await asyncio.sleep(0)
-        if self.protocol.blocked is not None and not self.protocol.directory_is_full:
+        protocol = self.protocol
+        if protocol.blocked is not None and not (
+            protocol.directory_is_full or protocol.admits_caller()
+        ):
             try:
                 async with asyncio.timeout(timeout):
                     await self.perform(self.protocol.when_unblocked())
