@@ -58,7 +58,7 @@ def _start_processes(directory: Path, stack: ExitStack) -> dict[str, int]:
         return process.pid
 
     alone, central, workers = serve("alone"), serve("central"), serve("workers")
-    urlopen(alone.management_url).close()  # noqa: S310 -- the first request starts the HTTP server
+    urlopen(alone.management_url).close()  # the first request starts the HTTP server
     stack.callback(stop_if_idle, directory / "shared")
     base, bridge = directory.as_uri(), ("-m", "minibroker", "bridge", "--queue=q", "--exchange=")
     pids = {
