@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 CLOSE_TIMEOUT = 2.5
 """Seconds that clients get to respond at shutdown, so that shutdown takes less than five in all."""
 READY_INTERVAL = 0.5
-"""Seconds between checks of the broker's blocked state, for the ready file."""
+"""Seconds between updates of the ready file while publishers are blocked."""
 SWITCH_INTERVAL = 0.001
 """Seconds that the event loop waits for the GIL after each system call while the storage or clock
 thread is computing. Python's default is 5 ms.
@@ -407,7 +407,17 @@ class BrokerProcess:
                 changed = {**content, "blocked": self.broker.blocked}
                 ready.write(changed)
                 self._ready_content = changed
-        asyncio.get_running_loop().call_later(READY_INTERVAL, self._refresh_ready_file)
+        loop, model = asyncio.get_running_loop(), self.broker._model
+
+        def refresh_soon() -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(self._refresh_ready_file)
+
+        with model.lock:
+            if self.broker.blocked or (self._ready_content or {}).get("blocked"):
+                loop.call_later(READY_INTERVAL, self._refresh_ready_file)
+            else:
+                model.on_next_block = refresh_soon
 
     # -- Signals
 

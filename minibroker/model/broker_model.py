@@ -122,6 +122,8 @@ class BrokerModel:
         """The memory alarm if it counts messages, which a `ProcessAlarm` does not."""
         self._announced_reason: str | None = None
         """The blocked reason last sent to connections. None means unblocked."""
+        self.on_next_block: Callable[[], None] | None = None
+        """Called once, with the lock held, when publishers become blocked."""
         self._quiet_until = 0
         """The time before which no further `connection.blocked` is sent."""
         self._announce_timer = self.timers.new(
@@ -261,6 +263,9 @@ class BrokerModel:
         Notifications are rate-limited to RabbitMQ's frequency; see `QUIET_PERIOD`.
         """
         self._announce_timer.clear()
+        if reason is not None and (callback := self.on_next_block) is not None:
+            self.on_next_block = None
+            callback()
         if reason == self._announced_reason:
             return
         if reason is None:

@@ -210,3 +210,11 @@ def test_wait_for_cpu_time_ends_when_another_thread_computes():
     end = time.monotonic() + TIMEOUT
     while thread.is_alive():
         assert time.monotonic() < end
+
+
+def test_next_block_is_reported_once_so_that_the_ready_file_is_not_polled(process):
+    reasons = []
+    process.broker._model.on_next_block = lambda: reasons.append(process.broker.blocked)
+    for size in (0, AVAILABLE, 0, AVAILABLE):
+        process.blocks_at(size)
+    assert [each[:13] for each in reasons] == ["low on memory"]
