@@ -16,9 +16,10 @@ from contextvars import copy_context
 from functools import partial
 from importlib import import_module
 from inspect import isawaitable
-from multiprocessing.connection import Connection
+from multiprocessing.connection import Connection, wait
 from typing import Any
 
+from minibroker.common.green import patches_threads
 from minibroker.common.jobs import Handling
 
 from ...aio.shells import COMPLETED
@@ -172,6 +173,9 @@ def _die_with_parent() -> None:
             fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
 
     def watch(parent_id: int) -> None:
+        if sys.platform == "linux" and not patches_threads():
+            with suppress(AttributeError, OSError):  # pidfd is unavailable, so poll
+                wait([parent.sentinel, os.pidfd_open(parent_id)])
         while parent.is_alive() and os.getppid() == parent_id:  # a fork can keep the pipe open
             time.sleep(GRACE / 2)
         if sys.platform != "win32":
