@@ -235,6 +235,9 @@ class Compactor:
 
     def _drop_for_space(self) -> bool:
         """Reclaim unused space, or else drop some messages. Return whether any were dropped."""
+        self.writer.write(sync=True)  # A settled message counts as live until its ack is synced.
+        if self.writer.failed:
+            return False
         if self._should_checkpoint_for_space():
             self._checkpoint_for_space()
         self._delete_unused_segments()

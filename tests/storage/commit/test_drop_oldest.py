@@ -1,5 +1,7 @@
 """Queues that drop their oldest messages at the `disk_limit`."""
 
+from contextlib import closing
+
 import pytest
 
 from faulty import FaultyFiles
@@ -67,6 +69,23 @@ def test_space_is_freed_in_segments_that_mostly_hold_another_queue(world):
     publish(world, ["readings", "orders", "orders"], range(150), 5000)
     assert numbers_in(world, "orders") == [each for each in range(150) if each % 3]
     assert numbers_in(world, "readings")[-15:] == list(range(105, 150, 3))
+
+
+def test_space_of_unsynced_acks_is_reclaimed_before_anything_is_dropped(clock):
+    with closing(
+        RestartableBroker(clock, FaultyFiles(), fsync="never", segment_size=64 << 20)
+    ) as world:
+        world.channel().declare_queue("orders", durable=True)
+        start(world)
+        publish(world, ["readings"], range(20), 5000)
+        for count in (101, 1):  # in a new segment, the next commit needs no fsync
+            publish(world, ["orders"], range(count), 5000)
+        channel = world.channel()
+        channel.purge_queue("orders")
+        for _ in range(2):
+            channel.publish("", "readings", bytes(5000), PERSISTENT)
+        world.broker._durability.committer.commit()
+        assert world.count("readings") == 22
 
 
 def test_backlog_from_before_the_limit_is_only_cut_to_size(world):
