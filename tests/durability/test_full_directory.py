@@ -374,7 +374,6 @@ def test_other_client_can_publish_on_a_connection_that_holds_a_job(data):
         assert full.results() == list(range(BACKLOG))
 
 
-@pytest.mark.sample(2)
 def test_producer_is_blocked_although_its_connection_holds_a_job(full):
     with Connection(full.url) as connection, ThreadPoolExecutor(1) as producer:
         channel = confirming(connection)
@@ -406,7 +405,6 @@ def test_jobs_that_grow_the_directory_are_blocked_even_after_reopening_it(data):
         assert sum(sizes(data).values()) < 1_000_000
 
 
-@pytest.mark.sample(2)
 def test_output_that_can_never_fit_is_rejected_without_waiting(full):
     with Connection(full.url) as connection:
         job = connection.channel().get("jobs")
@@ -415,7 +413,6 @@ def test_output_that_can_never_fit_is_rejected_without_waiting(full):
 
 
 @pytest.mark.parametrize(("concurrency", "parts"), [(1, 2), (3, 4)])
-@pytest.mark.sample(2)
 def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, parts):
     worker, client, finished = Worker(full.url, concurrency=concurrency), RpcClient(full.url), []
 
@@ -431,7 +428,6 @@ def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, pa
     assert sorted(finished) == sorted([*range(BACKLOG)] * parts)
 
 
-@pytest.mark.sample(2)
 def test_blocked_job_gets_an_error_that_names_the_limit(full):
     def error():
         with pytest.raises(TimeoutError) as raised:
@@ -515,7 +511,6 @@ def publish_with_asyncio(url):
         publish_in_transaction, flush_outbox, send, send_with_delay, call, publish_with_asyncio,
     ],
 )  # fmt: skip
-@pytest.mark.sample(10)
 def test_blocked_call_names_the_limit(full, blocked_call):
     def error():
         with pytest.raises((exceptions.PublisherBlocked, TimeoutError)) as raised:
