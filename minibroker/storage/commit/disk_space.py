@@ -96,6 +96,8 @@ class DiskSpace:
         """Size the reserve for the current backlog, and allocate as much of it as possible."""
         step = self.working_space // 8
         for_checkpoint = self._log.live_entries * CHECKPOINT_BYTES_PER_ENTRY
+        if self._log.live_entries:  # Delayed messages take more, which the last checkpoint shows.
+            for_checkpoint = max(for_checkpoint, self.checkpoint_size)
         self.reserve.size = self.working_space + for_checkpoint // step * step
         self.reserve.allocate()
 
