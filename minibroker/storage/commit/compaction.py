@@ -113,9 +113,12 @@ class Compactor:
         elif not writer.failed:
             self.compact()
         self._drops_again = False
-        while not writer.failed and self.space.must_drop and self._drop_for_space():
+        while not writer.failed and self.dropper.is_needed:
+            if not (self._drop_for_space() and self.space.must_drop):
+                self.dropper.on_done()
+                return
             if self.log.concurrent:  # The worker continues after the next commit.
-                self._drops_again = self.space.must_drop
+                self._drops_again = True
                 return
 
     def run_guarded(self, work: Callable[[], None]) -> None:
@@ -243,7 +246,8 @@ class Compactor:
         self._delete_unused_segments()
         while (self.space.must_drop or self._rewrite is not None) and self._rewrite_step():
             pass
-        segment = self.dropper.drop_round() if self.space.must_drop else None
+        self.writer.check_space()
+        segment = self.dropper.drop_round() if self.dropper.is_needed else None
         if segment is not None:
             self._reclaim(segment)
         self.writer.check_space()

@@ -239,6 +239,11 @@ class DiskSpace:
         return self._log.live_bytes - self._drop_threshold
 
     @property
+    def claim_excess(self) -> int:
+        """The bytes of messages that must go before a waiting large message fits, if one waits."""
+        return self.live_excess - self._log.segment_size if self._claimed else 0
+
+    @property
     def _drop_threshold(self) -> int:
         return self._usable_size - self.checkpoint_size - self._claimed - self._log.segment_size
 

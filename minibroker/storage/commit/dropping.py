@@ -38,6 +38,24 @@ class Dropper:
         self._writer, self._log, self._space = writer, writer.log, writer.space
         self._unlogged: Counter[str] = Counter()
         self._drops_logged_at = self._obstacle_logged_at = -inf
+        self._served = 0
+        """The number of publishes for which room has been made, as far as that was possible."""
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether publishers need room. Otherwise messages stay, however near the limit is."""
+        if not self._space.must_drop:
+            return False
+        return self._space.shortage is not None or self._count_publishes() != self._served
+
+    def on_done(self) -> None:
+        """Note that nothing more must or can be dropped for the publishes so far."""
+        self._served = self._count_publishes()
+
+    def _count_publishes(self) -> int:
+        with self._writer.lock:
+            vhosts = self._writer.model.vhosts.values()
+            return sum(each.published for vhost in vhosts for each in vhost.exchanges.values())
 
     def drop_round(self) -> Segment | None:
         """Drop messages from the oldest segment that has any, and return it, or else `None`."""
@@ -75,6 +93,12 @@ class Dropper:
                     obstacles.append(f"the dead letters of {name!r} stay in the same directory")
                 else:
                     found[queue] = position
+        if (
+            found
+            and (excess := self._space.claim_excess) > 0
+            and excess > sum(map(_stored_size, found))
+        ):
+            found, obstacles = {}, ["the message would not fit even without those queues"]
         if not found:
             self._report("; ".join(obstacles))
             return [], None
@@ -135,6 +159,15 @@ def _oldest_position(queue: Queue) -> int | None:
                 firsts.append(position)
                 break
     return min(firsts, default=None)
+
+
+def _stored_size(queue: Queue) -> int:
+    """Return the bytes that a queue's ready messages take in the log."""
+    size = 0
+    for _, _, piece in queue.ready.pieces():
+        stored = piece if isinstance(piece, Page) else queue.original_message(piece)
+        size += stored.stored_size if isinstance(stored, Page) or stored.position > 0 else 0
+    return size
 
 
 def _stored_dead_letter_targets(queue: Queue) -> list[BaseQueue]:

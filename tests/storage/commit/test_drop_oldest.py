@@ -139,6 +139,30 @@ def test_publishers_are_blocked_if_there_is_nothing_to_drop(world, name, reason)
     assert numbers_in(world, "orders")[0] == 0
 
 
+def test_nothing_is_dropped_for_a_message_that_would_still_not_fit(world):
+    start(world)
+    publish(world, ["orders", "orders", "readings"], range(60), 10_000)
+    with pytest.raises(PublisherBlocked, match="cannot help: the message would not fit"):
+        publish(world, ["orders"], [60], 450_000)
+    assert world.count("readings") == 20
+
+
+def test_nothing_is_dropped_while_no_publisher_needs_room(world):
+    start(world)
+    channel, routing = world.channel(), {"x-delayed-type": "fanout"}
+    channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=routing)
+    channel.bind_queue("readings", "later")
+    for number in range(64):
+        channel.publish("later", "", bytes(10_000), persistent(headers={"x-delay": 1 + number}))
+        world.broker.sync()
+    for _ in range(64):
+        world.clock.advance("1ms")
+        world.broker.sync()
+    world.restart().require_disk_limits(LIMIT, drop_oldest="readings")
+    world.broker.sync()
+    assert world.count("readings") == 64
+
+
 @pytest.mark.parametrize(
     "options",
     [{"drop_oldest": "a"}, *({"drop_oldest": each, "disk_limit": LIMIT} for each in ("", True))],
