@@ -15,6 +15,7 @@ from ...model.channel import Channel
 from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.explaining import explain
 from ...model.explaining.budget import MAX_WORK
+from ...model.jobs import count_delayed_jobs
 from ...model.message import ExtendedMessage, Message
 from ...model.queues import Entry
 from ...model.vhost import VHost
@@ -245,18 +246,27 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
 
 
 def _delayed_jobs(request: ApiRequest) -> object:
-    queue, shown = request.queue().name, RowFormat.from_fields(request.body)
-    _ensure_access(request, "read", "queue", queue)
+    queue, shown = _work_queue(request), RowFormat.from_fields(request.body)
     found = request.broker.contents.delayed_jobs(queue, **_page_range(request, shown))
     return _page_row(found, shown, request.vhost())
 
 
 def _cancel_job(request: ApiRequest) -> object:
     request.body.ensure_keys("message_id")
-    queue, message_id = request.queue().name, request.body.text("message_id")
-    _ensure_access(request, "read", "queue", queue)
+    queue, message_id = _work_queue(request), request.body.text("message_id")
     contents = request.broker.contents
     return {"cancelled": contents.cancel_job(queue, message_id, vhost=request.names["vhost"])}
+
+
+def _work_queue(request: ApiRequest) -> str:
+    """Return the queue name in the path. A deleted queue's delayed jobs still wait for it."""
+    name, vhost = request.names["queue"], request.vhost()
+    if name not in vhost.queues:
+        with vhost.lock:
+            if not count_delayed_jobs(vhost)[name]:
+                request.queue()  # raises
+    _ensure_access(request, "read", "queue", name)
+    return name
 
 
 # -- Move, copy, requeue and delete

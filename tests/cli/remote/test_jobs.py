@@ -35,3 +35,13 @@ def test_read_permission_is_required(cli, broker):
     for words in (["delayed", "jobs"], ["cancel", "jobs", "a"]):
         cli(*words, status=1)
         assert "refused" in cli.errors
+
+
+def test_delayed_jobs_of_a_deleted_queue_can_be_listed_and_cancelled(cli, broker):
+    with RpcClient(broker) as rpc:
+        rpc.send("jobs", "later", delay=4096, message_id="a")
+    broker.connect().channel().delete_queue("jobs")
+    assert len(cli("delayed", "jobs")) == 2
+    assert cli("cancel", "jobs", "a") == ["cancelled job a"]
+    cli("delayed", "jobs", status=1)
+    assert "no queue 'jobs'" in cli.errors
