@@ -87,7 +87,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
             sock.settimeout(timeout)
             return sock
         if launch is None:
-            options = {"fsync": fsync or "always", "compress": compress}
+            options = {"fsync": fsync or "always", "compress": compress, "disk_limit": disk_limit}
             launch = _launch_unless_served(path, options, exclusive_end)
         if monotonic() >= end:
             raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")

@@ -49,6 +49,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         data=directory,
         fsync=fsync,
         compress=options.get("compress"),
+        disk_limit=options.get("disk_limit"),  # which determines the size of the disk reserve
     )
     with operational_errors():
         try:
