@@ -148,10 +148,27 @@ def _is_only_full(channel: Channel) -> bool:
 
 def _admits(channel: Channel, role: int, route: Route, size: int) -> bool:
     """Return whether a full data directory has space for a message in the given role."""
-    if role == PRODUCER or channel.journal is None or not _is_only_full(channel):
+    if channel.journal is None or not _is_only_full(channel):
         return False
+    if role == PRODUCER:
+        return _passes_through(channel, route) and channel.journal.committer.admit_job_output(
+            size, 0
+        )
     if role == COPY:
         return channel.journal.committer.admit_copy(size)
     # One unacked message may be the publisher's own job.
     waiting = [each.message_count + max(each.unacked - 1, 0) for each in route.queues]
     return channel.journal.committer.admit_job_output(size, None if route.holders else max(waiting))
+
+
+def _passes_through(channel: Channel, route: Route) -> bool:
+    """Return whether another library's message would go straight to consumers that are idle.
+
+    Such a client cannot report a job that it has received on another connection.
+    """
+    connection = channel.connection
+    if connection._marks_jobs or connection._is_local or route.holders:
+        return False
+    return all(
+        queue.consumers.all and not (queue.message_count or queue.unacked) for queue in route.queues
+    )

@@ -151,8 +151,9 @@ class FlowControl:
         if seconds is not None and seconds > MAX_WAIT_SECONDS:
             seconds = None
         if not self._unblocked.wait_for(lambda: is_cancelled() or not self.should_wait, seconds):
+            waited = seconds and round(seconds, 3)
             raise PublisherBlocked(
-                f"{self.detail}; publishing was still blocked after {seconds} seconds"
+                f"{self.detail}; publishing was still blocked after {waited} seconds"
             )
         if self.blocked and not self.should_wait and not is_cancelled():
             raise PublisherRefused(self.detail)

@@ -13,6 +13,7 @@ import pytest
 from minibroker import Broker, Properties, shared
 from minibroker.cli import main
 from minibroker.common.file_urls import file_url
+from minibroker.storage.segments.reserve import DiskReserve
 from minibroker_client import Connection, Queue, RpcClient, Worker, aio, exceptions
 from minibroker_client.aio.shells import sockets
 from minibroker_client.bridge import Bridge, BridgeLink
@@ -358,6 +359,44 @@ def test_job_in_a_child_process_can_publish_to_its_full_directory(data):
         with running(full.url, partial(put_result, full.url), processes=1):
             wait_until(lambda: not full.count("jobs"))
         assert full.results() == list(range(BACKLOG))
+
+
+@pytest.mark.integration
+def test_other_client_can_publish_to_an_idle_consumer_on_a_separate_connection(data):
+    pika = pytest.importorskip("pika")
+    with open_full(data, "url") as full:
+        connect = partial(pika.BlockingConnection, pika.URLParameters(full.url))
+        with connect() as consuming, connect() as publishing:
+            jobs, results = consuming.channel(), publishing.channel()
+            results.confirm_delivery()
+            received = jobs.consume("results", inactivity_timeout=0)
+            next(received)
+            for _ in range(BACKLOG):
+                method, _, body = jobs.basic_get("jobs")
+                results.basic_publish("", "results", body, pika.BasicProperties(delivery_mode=2))
+                jobs.basic_ack(method.delivery_tag)
+                jobs.basic_ack(next(each for each, _, _ in received if each).delivery_tag)
+        assert full.count("jobs") == full.count("results") == 0
+
+
+def test_jobs_larger_than_the_allowance_can_replace_themselves(data):
+    prepare(data, 7, 100_000)
+    with Connection(f"{file_url(str(data))}?disk_limit=1MB&fsync=never") as connection:
+        channel, results = connection.channel(), connection.SimpleQueue("results")
+        while job := channel.get("jobs"):
+            results.put(job.body, timeout=TIMEOUT)
+            job.ack()
+        assert results.qsize() == 7
+
+
+def test_opening_a_url_allocates_no_more_than_its_limit_allows(data, monkeypatch):
+    allocated, allocate = [], DiskReserve.allocate
+    monkeypatch.setattr(
+        DiskReserve, "allocate", lambda self: (allocated.append(self.size), allocate(self))[1]
+    )
+    with Connection(f"{file_url(str(data))}?disk_limit=1MB") as connection:
+        connection.connect()
+    assert 0 < max(allocated) < 1_000_000
 
 
 @pytest.mark.integration

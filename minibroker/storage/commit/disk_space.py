@@ -185,11 +185,12 @@ class DiskSpace:
         """Return whether a job may add `size` bytes to a full directory. Requires the broker lock.
 
         All jobs share one allowance. A queue with few `waiting` messages gets more, or the first
-        step of a pipeline could take the space that the later steps need to drain it.
+        step of a pipeline could take the space that the later steps need to drain it. The last
+        message may exceed the allowance, so a job can always replace itself with one of its size.
         """
         if waiting is not None and waiting * size <= self.working_space // QUEUE_SHARE_DIVISOR:
             return self._backlog_size <= 2 * self._max_backlog
-        return self._backlog_size + size <= self._max_backlog
+        return self._backlog_size <= self._max_backlog
 
     def _set_job_allowance(self) -> None:
         backlog = self._backlog_size
