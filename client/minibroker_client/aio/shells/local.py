@@ -191,6 +191,8 @@ class LocalShell(Shell["MemoryChannel"]):
             channel.confirms.when_confirmed(number, lambda _: _complete(arrived))
             self._confirming.add(channel)
             self._on_event()  # the confirm may already be queued
+            if not arrived.done():
+                self._inner.inner._commit_pending_confirms(in_this_thread=False)
             await arrived
             acked = channel.answer(number)
         if acked is None:
