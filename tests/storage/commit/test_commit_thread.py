@@ -194,8 +194,9 @@ def test_worker_crash_wakes_all_waiters(
     def crash(_: CommitWorker) -> float:
         raise error
 
-    monkeypatch.setattr(CommitWorker, "_delay", crash)
-    threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
+    with threaded._lock:  # or the worker may crash before the publish
+        monkeypatch.setattr(CommitWorker, "_delay", crash)
+        threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
     for _ in range(2):
         with pytest.raises(InternalError, match="a bug"):
             threaded.sync()
