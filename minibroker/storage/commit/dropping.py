@@ -98,7 +98,7 @@ class Dropper:
             and (excess := self._space.claim_excess) > 0
             and excess > sum(map(_stored_size, found))
         ):
-            found, obstacles = {}, ["the message would not fit even without those queues"]
+            found, obstacles = {}, ["the message would not fit even after dropping everything"]
         if not found:
             self._report("; ".join(obstacles))
             return [], None
