@@ -33,7 +33,7 @@ class _State(ServerState):
         return [(b"date", formatdate(usegmt=True).encode())]
 
     @default_headers.setter
-    def default_headers(self, _: list[tuple[bytes, bytes]]) -> None:
+    def default_headers(self, _: list[tuple[bytes, bytes]]) -> None:  # pyright: ignore[reportIncompatibleVariableOverride]  # see the class
         pass
 
 
