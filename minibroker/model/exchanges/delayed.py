@@ -110,13 +110,6 @@ class DelayedExchange(Exchange):
         """Yield the held messages from a due time and arrival number on, earliest first."""
         return self.schedule.starting_at((due, arrival))
 
-    def discard(self, arrival: int) -> bool:
-        """Cancel the message with an arrival number. Returns False if it is not held."""
-        message = self.schedule.get(arrival)
-        if message is not None:
-            self._cancel(message, arrival)
-        return message is not None
-
     def discard_by_id(self, message_id: str) -> Iterator[int]:
         """Cancel the messages with an ID, in steps that each yield the number of messages removed.
 
