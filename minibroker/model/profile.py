@@ -7,6 +7,7 @@ source is RabbitMQ's code (`deps/rabbit/src`).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Literal, TypeVar
@@ -315,6 +316,29 @@ def get_profile(name: str | Profile = DEFAULT) -> Profile:
     except KeyError:
         known = ", ".join(PROFILES)
         raise ValueError(f"unknown profile {name!r}; choose one of {known}") from None
+
+
+def profile_for_version(text: str) -> Profile:
+    """Return the closest profile for a RabbitMQ version or image tag, such as `3.13-management`.
+
+    A tag without a minor version means the newest release of that major version, and one without a
+    version means the default profile. Raises `ValueError` for any other text.
+    """
+    tag = text.partition("@")[0].rpartition(":")[2]
+    if re.fullmatch(r"(\S+/)?rabbitmq|latest|alpine|management(-alpine)?", tag):
+        return PROFILES[DEFAULT]
+    match = re.fullmatch(r"([34])(?:\.([0-9]{1,3})(?:\.[0-9]+)?)?(-[\w.-]+)?", tag)
+    if match is None:
+        raise ValueError(
+            f"expected one of {', '.join(PROFILES)}, or a version or image tag of RabbitMQ 3 or 4"
+        )
+    major, minor = match[1], match[2]
+    if minor is None and DEFAULT.startswith(f"rabbitmq-{major}."):
+        return PROFILES[DEFAULT]
+    # A profile also covers the releases since the previous profile.
+    series = [each for each in PROFILES.values() if each.version.startswith(f"{major}.")]
+    newer = (each for each in series if minor and int(each.version.split(".")[1]) >= int(minor))
+    return next(newer, series[-1])
 
 
 def profile_hint(accepts: Callable[[Profile], object]) -> str:

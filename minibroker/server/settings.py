@@ -15,7 +15,7 @@ from ..common.text_values import BOOLEANS, parse_size
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
-from ..model.profile import DEFAULT, PROFILES, Profile, get_profile
+from ..model.profile import DEFAULT, PROFILES, Profile, get_profile, profile_for_version
 from ..model.users import GUEST
 from .certificates import NAME_SOURCE
 
@@ -196,6 +196,10 @@ def _name_source(text: str) -> str:
     return text
 
 
+def _profile(text: str) -> str:
+    return text if text in PROFILES else profile_for_version(text).name
+
+
 def _size_or_off(text: str) -> int | None:
     return None if text.strip().lower() == "off" else parse_size(text)
 
@@ -342,8 +346,8 @@ OPTIONS = (
            "has less free space than this"),
     Option("drop-oldest", _non_empty, "QUEUE", "with --disk-limit: drop this queue's oldest "
            "messages instead of blocking publishers; repeatable", repeatable=True),
-    Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
-           + ", ".join(PROFILES), DEFAULT),
+    Option("profile", _profile, "NAME", "RabbitMQ version to emulate: " + ", ".join(PROFILES)
+           + "; a version or image tag, such as 3.12-management, selects the closest", DEFAULT),
     Option("bitnami", _boolean, "YES", "read the environment variables of Bitnami's RabbitMQ "
            "image, such as RABBITMQ_USERNAME, and use its default login", flag=True),
     Option("web-mqtt", _boolean, "YES", "whether the HTTP API's port accepts MQTT over WebSocket: "

@@ -231,3 +231,23 @@ def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.Monkey
     values = collected({"config": "~/broker.toml"}, {"MINIBROKER_TLS_CERT": "~/cert.pem"})
     assert values["data"] == f"{tmp_path}/queues"
     assert values["tls-cert"] == f"{tmp_path}/cert.pem"
+
+
+@pytest.mark.parametrize(
+    ("text", "profile"),
+    [
+        ("rabbitmq-3.10", "3.10"),
+        ("3.13", "3.13"),
+        ("3", "3.13"),
+        ("3.8.9-management-alpine", "3.10"),
+        ("rabbitmq:3.12-management", "3.13"),
+        ("registry.example:5000/bitnami/rabbitmq:3.9.29-debian-11-r5", "3.10"),
+        ("registry.example:5000/rabbitmq", "4.2"),
+        ("rabbitmq:4-management@sha256:0a1b", "4.2"),
+        ("4.0", "4.2"),
+        ("4.4.0-rc.1", "4.3"),
+        ("management", "4.2"),
+    ],
+)
+def test_a_version_or_image_tag_selects_the_closest_profile(text, profile):
+    assert collect({"profile": text}, {})["profile"] == f"rabbitmq-{profile}"
