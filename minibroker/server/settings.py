@@ -67,6 +67,10 @@ class ServerSettings:
         mqtt_vhost: The virtual host of MQTT clients whose user name does not specify one.
         web_mqtt: Whether the HTTP API's port accepts MQTT over WebSocket.
         mqtt_exchange: The topic exchange that MQTT clients publish and subscribe to.
+        cors_origins: The origins whose web pages may call the HTTP API, such as
+            `http://localhost:4200`. `*` allows every origin.
+        cors_max_age: Seconds for which a browser may cache the response to a preflight request.
+            `None` leaves that to the browser.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -108,6 +112,10 @@ class ServerSettings:
     """Whether the HTTP API's port accepts MQTT over WebSocket."""
     mqtt_exchange: str = "amq.topic"
     """The topic exchange that MQTT clients publish and subscribe to."""
+    cors_origins: tuple[str, ...] = ()
+    """The origins whose web pages may call the HTTP API; `*` allows every origin."""
+    cors_max_age: int | None = 1800
+    """Seconds for which a browser may cache a preflight response; `None` sets no time."""
 
     def __post_init__(self) -> None:
         for name, (minimum, maximum) in RANGES.items():
