@@ -50,7 +50,10 @@ GROUPS = {
 }  # fmt: skip
 """The sections of `minibroker --help`."""
 LATER_OPTIONS = {
-    "minibroker serve": [{"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"}],
+    "minibroker serve": [
+        {"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"},
+        {"--init", "--copy", "--service"},
+    ],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},
         {

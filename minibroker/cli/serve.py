@@ -35,6 +35,7 @@ from .memory import MemoryLimit
 from .options import collect, unknown_variable_warnings
 from .ports import ports_of
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler
+from .run import setup_options
 from .startup import prepare
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "certificates and users. Exit status: 0 after a signal, 1 after a second signal, 2 "
         "if the broker cannot start."
     )
+    setup_options.add_arguments(parser)
     add_options(parser)
     parser.set_defaults(run=_run)
 
@@ -98,6 +100,10 @@ def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) 
 
 def _run(options: argparse.Namespace, previous: PreviousRun | None = None) -> int:
     """Serve. `rabbitmq-server` passes the previous run, whose ports and durable state continue."""
+    if setup_options.is_requested(vars(options)):
+        from .run.serving import serve  # noqa: PLC0415 -- optional
+
+        return serve(vars(options))
     try:
         values = collect(vars(options), os.environ)
         try:

@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from minibroker.cli.run import init_script
+from minibroker.cli.run.container import Container, Mount, Script
 from minibroker.cli.run.container_files import ContainerFiles
 from minibroker.cli.run.init_script import InitScript, busy_processes
+from minibroker.cli.run.option_values import parse_copy
 from minibroker.server.settings import OptionError
 from minibroker.testing.processes.table import Process, session_processes
 
@@ -94,9 +96,8 @@ def test_a_late_variable_and_an_unknown_argument_cause_a_warning():
 
 @pytest.fixture
 def files(tmp_path):
-    return ContainerFiles(
-        Path("/R"), Path("/T"), [f"{tmp_path}:/init.sh", f"{tmp_path}:/shop/a"], "mq"
-    )
+    mounts = [Mount(tmp_path, "/init.sh"), Mount(tmp_path, "/shop/a")]
+    return ContainerFiles(Path("/R"), Path("/T"), Container(mounts, host_names=["mq"]))
 
 
 @pytest.mark.parametrize(
@@ -120,15 +121,16 @@ def test_a_copy_into_a_linked_directory_leaves_the_project_unchanged(tmp_path):
     (tmp_path / "etc/ssl").mkdir(parents=True)
     (tmp_path / "etc/ssl/key").write_text("old")
     (tmp_path / "key").write_text("new")
-    files = ContainerFiles(tmp_path / "root", tmp_path, [f"{tmp_path}/key:/etc/rabbitmq/ssl/:ro"])
+    mount = parse_copy(f"{tmp_path}/key:/etc/rabbitmq/ssl/:ro")
+    files = ContainerFiles(tmp_path / "root", tmp_path, Container([mount]))
     assert (files.populate(tmp_path / "etc") / "ssl/key").read_text() == "new"
     assert (tmp_path / "etc/ssl/key").read_text() == "old"
 
 
 @pytest.mark.parametrize("copy", [".", ".:relative", ".:/", ".:/a/../../b", "absent:/a"])
-def test_an_invalid_copy_is_an_error(tmp_path, copy):
+def test_an_invalid_copy_is_an_error(copy):
     with pytest.raises(OptionError, match="--copy"):
-        ContainerFiles(tmp_path, tmp_path, [copy])
+        parse_copy(copy)
 
 
 @pytest.mark.parametrize(
@@ -142,25 +144,25 @@ def test_an_invalid_copy_is_an_error(tmp_path, copy):
     ],
 )
 def test_only_a_call_of_the_server_postpones_the_start(files, command, starts_server):
-    assert InitScript(command, files).starts_server is starts_server
+    assert InitScript(Script("", command), files).starts_server is starts_server
 
 
 def test_an_entry_script_starts_the_server_if_that_is_its_argument(tmp_path, files):
     (tmp_path / "start").write_text('exec "$@"')
-    assert InitScript(f"{tmp_path}/start rabbitmq-server", files).starts_server
-    assert not InitScript(f"{tmp_path}/start rabbitmqctl status", files).starts_server
+    assert InitScript(Script("", f"{tmp_path}/start rabbitmq-server"), files).starts_server
+    assert not InitScript(Script("", f"{tmp_path}/start rabbitmqctl status"), files).starts_server
 
 
 def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):
     (tmp_path / "init.sh").write_bytes(b"#!/bin/sh\r\n")
     with pytest.raises(OptionError, match="CRLF"):
-        InitScript(str(tmp_path / "init.sh"), files)
+        InitScript(Script("", str(tmp_path / "init.sh")), files)
 
 
 @pytest.mark.integration
 def test_a_script_that_never_ends_times_out(monkeypatch, files):
     monkeypatch.setattr(init_script, "TIMEOUT", -1)
-    script = InitScript("while :; do :; done", files)
+    script = InitScript(Script("", "while :; do :; done"), files)
     with script.running(os.environ), pytest.raises(OptionError, match="still runs after"):
         script.wait(lambda: True, print)
 

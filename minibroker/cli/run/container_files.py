@@ -12,12 +12,12 @@ import re
 import shlex
 import shutil
 import tempfile
-from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
 from ...server.settings import OptionError
 from ..rabbitmq_tools.launchers import TOOLS
 from ..rabbitmq_tools.nodes import NodeDirectory
+from .container import Container
 
 CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
 SECRETS = "/run/secrets"
@@ -39,17 +39,16 @@ class ContainerFiles:
     Every method raises `OptionError` or `OSError`.
     """
 
-    def __init__(
-        self, root: Path, tools: Path, copies: Iterable[str], host: str | None = None
-    ) -> None:
+    def __init__(self, root: Path, tools: Path, container: Container) -> None:
         self._root, self._tools = root, tools
-        self._copies = dict(map(_parse_copy, copies))
+        self._copies = {each.target: each.source for each in container.mounts}
+        host = "|".join(map(re.escape, container.host_names))
         paths = "|".join(map(re.escape, [*self._copies, CONFIG, DATA, LOGS]))
         # A script may build a copied file's path from its directory. A bare name may be a vhost.
         for folder in {each for path in self._copies for each in PurePosixPath(path).parents}:
             if str(folder) == SECRETS or not os.path.lexists(folder):
                 paths += "|{0}(?=/)|(?<=cd ){0}".format(re.escape(str(folder)))
-        self._host = host and rf"({_BEFORE_HOST}){re.escape(host)}{_AFTER_HOST}"
+        self._host = host and rf"({_BEFORE_HOST})(?:{host}){_AFTER_HOST}"
         names = "|".join(map(re.escape, [*TOOLS, ENTRYPOINT]))
         self._path = re.compile(rf"{_PATH_START}(?:{paths}|{_TOOL_FOLDERS}({names})){_PATH_END}")
 
@@ -98,7 +97,10 @@ class ContainerFiles:
             else:
                 (target / each.name).symlink_to(each)
 
-    def _copy(self, source: Path, target: Path, is_script: bool = False) -> None:
+    def _copy(self, source: Path | bytes, target: Path, is_script: bool = False) -> None:
+        if isinstance(source, bytes):
+            content, source = source, self._root.with_name("content")
+            source.write_bytes(content)
         self._make_folder(target if source.is_dir() else target.parent)
         if source.is_dir():
             for each in source.iterdir():
@@ -124,16 +126,3 @@ class ContainerFiles:
             folder.mkdir()
             self._mirror(source, folder)
         folder.mkdir(exist_ok=True)
-
-
-def _parse_copy(text: str) -> tuple[str, Path]:
-    """Return the container path and the local path. A final `/` names the target's directory."""
-    local, colon, inner = text.removesuffix(":ro").rpartition(":")
-    source, target = Path(local).expanduser(), PurePosixPath(inner)
-    if inner.endswith("/") and not source.is_dir():
-        target /= source.name
-    if not (local and colon and target.is_absolute() and target.name) or ".." in target.parts:
-        raise OptionError(f"--copy {text}: expected LOCAL_PATH:/CONTAINER/PATH")
-    if not source.exists():
-        raise OptionError(f"--copy {text}: {source} does not exist")
-    return str(target), source

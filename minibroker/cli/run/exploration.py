@@ -20,6 +20,7 @@ from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
+from . import setup_options
 from .applications import show_output
 from .reruns import CommandRunner
 from .run_broker import report, serve_options
@@ -43,7 +44,7 @@ def explore(given: Mapping[str, Any], line: Sequence[str]) -> int:
         )
     except ValueError as error:
         raise OptionError(str(error)) from None
-    runner, start = CommandRunner(given, line), monotonic()
+    runner, start = CommandRunner(*setup_options.resolve(given), line), monotonic()
 
     def show_progress(text: str) -> None:
         report(f"exploring: {text} ({monotonic() - start:.0f} s)")
@@ -103,7 +104,8 @@ def _conclude(
 def _command_for(given: Mapping[str, Any], line: Sequence[str], case: str) -> str:
     """Return the command that explores one case."""
     words = ["minibroker", "run", *serve_options(given), "--case", case]
-    for name in ("init", "copy", "service", "reset", "explore_option"):
+    words += setup_options.to_words(given)
+    for name in ("reset", "explore_option"):
         values = given[name] if isinstance(given[name], list) else filter(None, [given[name]])
         words += (word for each in values for word in (f"--{name.replace('_', '-')}", each))
     words += ["--supervised"] * given["supervised"]

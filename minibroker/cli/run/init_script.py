@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -22,6 +23,7 @@ from ...server.settings import OptionError
 from ...testing.processes.group import guarding
 from ...testing.processes.table import Process, session_processes
 from ..rabbitmq_tools.launchers import SCRIPT
+from .container import Script
 from .container_files import ContainerFiles
 
 POLL_INTERVAL = 0.05
@@ -43,17 +45,6 @@ _WAITS_FOREVER = re.compile(
 _WAITS_FOR_CHILDREN = re.compile(r"(\S*/)?((a|ba|da|k|z)?sh|su|sudo|tini|dumb-init|make)( |$)")
 
 
-def scripts_in(given: Collection[str]) -> Iterator[str]:
-    """Yield the values of `--init`, with each directory replaced by its `*.sh` files."""
-    for each in given:
-        if not os.path.isdir(each):  # noqa: PTH112 -- `Path` raises for a long command
-            yield each
-        elif files := sorted(Path(each).glob("*.sh")):
-            yield from map(str, files)
-        else:
-            raise OptionError(f"--init {each}: the directory has no *.sh file")
-
-
 def _text_of(path: str) -> str:
     """Return a script's text without its comment lines, or nothing if the path is no script."""
     with suppress(OSError, ValueError):
@@ -70,8 +61,9 @@ class InitScript:
         OSError: The script cannot be read or copied.
     """
 
-    def __init__(self, script: str, files: ContainerFiles) -> None:
-        self._name = f"--init {script}"
+    def __init__(self, given: Script, files: ContainerFiles) -> None:
+        self._name = given.name
+        script = given.command if isinstance(given.command, str) else shlex.join(given.command)
         self._cleanup = ExitStack()
         self._has_seen_broker = False
         command = files.relocate(script)

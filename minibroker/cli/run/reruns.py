@@ -21,6 +21,7 @@ from ...testing.processes.group import Command, ProcessGroup, describe_exit
 from ...testing.processes.readiness import SHOWN_LINES, NotReady, with_output
 from ...testing.processes.supervised import ApplicationProcess
 from .command import CannotRun, shell_status
+from .container import Container
 from .server_thread import ServerThread
 from .setup import running_broker
 
@@ -32,8 +33,8 @@ FAILURE_LINES = 25
 class CommandRunner:
     """Runs one test command repeatedly. A failure to start raises only in the first run."""
 
-    def __init__(self, given: Mapping[str, Any], line: Sequence[str]) -> None:
-        self._given, self._line = given, line
+    def __init__(self, given: Mapping[str, Any], container: Container, line: Sequence[str]) -> None:
+        self._given, self._container, self._line = given, container, line
         self._usual_duration: float | None = None
         self.status, self.failure = 0, ""
         """The exit status and a description of the last failure."""
@@ -50,7 +51,8 @@ class CommandRunner:
         run, is_rerun = Run(trial, is_command=True), self._usual_duration is not None
         with ExitStack() as stack:
             server = stack.enter_context(ServerThread())
-            environment = stack.enter_context(running_broker(server, self._given, is_rerun))
+            setup = running_broker(server, self._given, self._container, is_rerun)
+            environment = stack.enter_context(setup)
             self._reset(environment)
             broker = server.broker
             broker.faults.clients.default_origin = Origin(is_test=True)

@@ -11,14 +11,15 @@ from typing import Any
 from ...server.settings import OptionError
 from ..options import is_own_file
 from ..server_process import ServerHost
+from .container import Container
 from .container_files import ContainerFiles
-from .init_script import InitScript, scripts_in
+from .init_script import InitScript
 from .run_broker import RunBroker, report
 
 
 @contextmanager
 def running_broker(
-    server: ServerHost, given: Mapping[str, Any], is_repeat: bool = False
+    server: ServerHost, given: Mapping[str, Any], container: Container, is_repeat: bool = False
 ) -> Iterator[dict[str, str]]:
     """Set the broker up, and yield the environment of its clients.
 
@@ -29,24 +30,24 @@ def running_broker(
     with ExitStack() as stack:
         broker = RunBroker(server, given, is_repeat)
         stack.callback(broker.report_problems)
-        if given["init"] or given["copy"]:
+        if container != Container():
             try:
-                _run_scripts(_prepare_scripts(broker, server.tools), broker, stack)
+                _run_scripts(_prepare_scripts(broker, container, server.tools), broker, stack)
             except OSError as error:
                 raise OptionError(f"the set-up failed: {error}") from None
         broker.ensure_running()
         yield broker.environment(os.environ)
 
 
-def _prepare_scripts(broker: RunBroker, tools: Path) -> list[InitScript]:
+def _prepare_scripts(broker: RunBroker, container: Container, tools: Path) -> list[InitScript]:
     """Create the container's files, and make the broker read them if a script may change them."""
     given = broker.given
-    files = ContainerFiles(tools.with_name("container"), tools, given["copy"], given["service"])
+    files = ContainerFiles(tools.with_name("container"), tools, container)
     config = given["config"] or os.environ.get("MINIBROKER_CONFIG")
     is_toml = bool(config) and is_own_file(str(config))
     private = files.populate(Path(config).expanduser() if config and not is_toml else None)
-    scripts = [InitScript(each, files) for each in scripts_in(given["init"])]
-    if given["copy"] or given["service"] or any(each.is_for_container for each in scripts):
+    scripts = [InitScript(each, files) for each in container.scripts]
+    if container.mounts or container.host_names or any(each.is_for_container for each in scripts):
         given["config"] = config if is_toml else str(private)
         names = [name for name in os.environ if name.startswith("RABBITMQ_")]
         broker.inherited |= dict(

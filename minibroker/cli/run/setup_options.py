@@ -1,0 +1,62 @@
+"""The options with which `minibroker run` and `minibroker serve` describe a container."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from .container import Container
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the set-up options."""
+    parser.add_argument(
+        "--init",
+        action="append",
+        default=[],
+        metavar="SCRIPT",
+        help="run a set-up script first, even one that ends by running rabbitmq-server: a file, a "
+        "directory of *.sh files or a shell command; repeatable",
+    )
+    parser.add_argument(
+        "--copy",
+        action="append",
+        default=[],
+        metavar="PATH:CONTAINER_PATH",
+        help="provide a file or directory to the broker and the set-up scripts under its path in "
+        "the container, like a volume or a Dockerfile's COPY; repeatable",
+    )
+    parser.add_argument(
+        "--service",
+        metavar="NAME",
+        help="the container's host name, under which the set-up scripts reach the broker",
+    )
+
+
+def is_requested(given: Mapping[str, Any]) -> bool:
+    """Return whether the parsed command line has a set-up option."""
+    return bool(to_words(given))
+
+
+def to_words(given: Mapping[str, Any]) -> list[str]:
+    """Convert the parsed set-up options back into arguments."""
+    words = [word for name in ("init", "copy") for it in given[name] for word in (f"--{name}", it)]
+    return words + (["--service", given["service"]] if given["service"] else [])
+
+
+def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
+    """Return the command line with which the broker starts, and the container.
+
+    Raises:
+        OptionError: An option is invalid.
+    """
+    from .container import Container  # noqa: PLC0415 -- a plain `serve` does not need it
+    from .option_values import parse_copy, parse_scripts  # noqa: PLC0415 -- as above
+
+    options, container = dict(given), Container()
+    container.mounts += map(parse_copy, given["copy"])
+    container.scripts += parse_scripts(given["init"])
+    container.host_names += filter(None, [given["service"]])
+    return options, container
