@@ -53,6 +53,7 @@ LATER_OPTIONS = {
     "minibroker serve": [
         {"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"},
         {"--init", "--copy", "--service"},
+        {"--compose", "--compose-scripts", "--no-compose-scripts"},
     ],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},
@@ -60,6 +61,7 @@ LATER_OPTIONS = {
             "--app", "--wait-for", "--explore", "--explore-option", "--reset", "--supervised",
             "--case", "--baseline", "--update-baseline", "--drop-oldest",
         },
+        {"--compose", "--compose-scripts", "--no-compose-scripts"},
     ],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],
     "minibroker peek": [{"--from", "--until"}],

@@ -191,17 +191,14 @@ class _Translator:
         own = {name: each for name, each in image.variables.items() if name.startswith("RABBITMQ_")}
         variables = [shown_variable(*each) for each in own.items()]
         variables += [f"({count} more)"] if (count := len(image.variables) - len(own)) else []
-        files = [
-            f"--copy {shlex.quote(f'{shown(each.source)}:{each.target}')}"
-            if isinstance(each.source, Path)
-            else each.target
-            for each in image.files.mounts()
-        ]
+        sources = sorted(image.files.sources.items())
+        copies = [f"{shown(each)}:{path}" for path, each in sources if isinstance(each, Path)]
         keys = [x for x in broker.section.names() if x not in USED_KEYS and not x.startswith("x-")]
         lines = [
             ("options", shlex.join(flags)),
             ("variables", " ".join(variables)),
-            ("files", " ".join(files)),
+            ("files", " ".join(f"--copy {shlex.quote(each)}" for each in copies)),
+            ("generated", ", ".join(path for path, each in sources if isinstance(each, bytes))),
             ("plugins", ", ".join(image.plugins()) if image.files.find(ENABLED_PLUGINS) else ""),
             *(("script", self._shown(each)) for each in scripts),
             ("not set, and so empty", ", ".join(sorted(broker.section.unset))),

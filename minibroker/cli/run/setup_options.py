@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
+
+from ...server.settings import OptionError
+from .. import compose
 
 if TYPE_CHECKING:
     from .container import Container
@@ -12,6 +17,7 @@ if TYPE_CHECKING:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the set-up options."""
+    compose.add_arguments(parser)
     parser.add_argument(
         "--init",
         action="append",
@@ -31,7 +37,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--service",
         metavar="NAME",
-        help="the container's host name, under which the set-up scripts reach the broker",
+        help="with --compose, the RabbitMQ service; otherwise the container's host name, under "
+        "which the set-up scripts reach the broker",
     )
 
 
@@ -43,11 +50,16 @@ def is_requested(given: Mapping[str, Any]) -> bool:
 def to_words(given: Mapping[str, Any]) -> list[str]:
     """Convert the parsed set-up options back into arguments."""
     words = [word for name in ("init", "copy") for it in given[name] for word in (f"--{name}", it)]
+    words += [f"--compose={each}" for each in given["compose"] or ()]
+    if given["compose_scripts"] is not None:
+        words.append("--compose-scripts" if given["compose_scripts"] else "--no-compose-scripts")
     return words + (["--service", given["service"]] if given["service"] else [])
 
 
 def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
     """Return the command line with which the broker starts, and the container.
+
+    With `--compose`, print which parts of the Compose file are used to standard error.
 
     Raises:
         OptionError: An option is invalid.
@@ -56,7 +68,14 @@ def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
     from .option_values import parse_copy, parse_scripts  # noqa: PLC0415 -- as above
 
     options, container = dict(given), Container()
+    if given["compose"]:
+        translation = compose.translate(given, os.environ)
+        print(*translation.report, sep="\n", file=sys.stderr, flush=True)
+        options, container = translation.given, translation.container
+    elif given["compose_scripts"] is not None:
+        raise OptionError("--compose-scripts and --no-compose-scripts require --compose")
+    else:
+        container.host_names += filter(None, [given["service"]])
     container.mounts += map(parse_copy, given["copy"])
     container.scripts += parse_scripts(given["init"])
-    container.host_names += filter(None, [given["service"]])
     return options, container
