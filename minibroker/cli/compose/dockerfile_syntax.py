@@ -41,7 +41,7 @@ class Instruction:
 
 def instructions(text: str) -> Iterator[Instruction]:
     """Yield the instructions of a Dockerfile."""
-    escape = "`" if re.match(r"(?i)(#.*=.*\n)*?#\s*escape\s*=\s*`", text) else "\\"
+    escape = "`" if re.match(r"(?i)(#[^=\n]*=.*\n)*?#\s*escape\s*=\s*`", text) else "\\"
     lines = enumerate(text.split("\n"), 1)
     code = ((number, line.rstrip()) for number, line in lines if line.strip()[:1] not in {"", "#"})
     for number, first in code:

@@ -80,7 +80,7 @@ class _Builder:
 
 
 def _mapping(items: list[Any], line: str) -> dict[str, Any]:
-    """Pair keys and values. A mapping's own keys override those that it merges with `<<`."""
+    """Pair keys and values. A mapping's own keys override the keys merged with `<<`."""
     found: dict[str, Any] = {}
     for key, value in zip(items[::2], items[1::2], strict=True):
         if not isinstance(key, str):

@@ -23,7 +23,7 @@ BITNAMI_SCRIPTS = {
 }
 """Stand-ins for the image's entrypoint and command, which a user's script may call."""
 _FLAVOURS = {
-    "official": r"([^/]*[.:][^/]*/)?(.*\blibrary/|(amd64|arm\d\dv\d|i386|ppc64le|s390x)/)?rabbitmq",
+    "official": r"([^/.:]*[.:][^/]*/)?((.*\blibrary|amd64|arm\d\dv\d|i386|ppc64le)/)?rabbitmq",
     "bitnami": r"(.*/)?bitnami\w*/rabbitmq",
     "masstransit": r"(.*/)?masstransit/rabbitmq",
     "derived": r"(.*/)?(docker-)?rabbitmq([-_](alpine|cluster|delay(ed)?|exchange|management"
@@ -67,7 +67,7 @@ class Image:
         return self.flavour not in {"", "shell"}
 
     def plugins(self) -> list[str]:
-        """Return the enabled plugins. Without a list, those are the broker's defaults."""
+        """Return the enabled plugins. Without a list, return the broker's defaults."""
         text = self.files.read(ENABLED_PLUGINS)
         return plugin_names(text) if text else [MANAGEMENT, PROMETHEUS]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import re
 from collections import ChainMap
 from collections.abc import Mapping
@@ -77,7 +78,7 @@ def _braced(text: str, variables: Mapping[str, str], unset: set[str], depth: int
 def read_env_file(path: Path, outer: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
     """Return the variables in a file, whose values may refer to `outer`. Raises `OptionError`."""
     if not path.exists():
-        examples = sorted(path.parent.glob(f"{path.name}.*"))
+        examples = sorted(path.parent.glob(f"{glob.escape(path.name)}.*"))
         hint = f"; create it, for example from {shown(examples[0])}" if examples else ""
         raise OptionError(f"the environment file {shown(path)} does not exist{hint}")
     text, position = read_file(path), 0

@@ -83,6 +83,13 @@ def test_other_instructions_are_reported(project):
     assert not list(project.directory.rglob("ran"))
 
 
+def test_parser_directives_set_the_escape_character(project):
+    build(project, "# syntax=a\n# escape=`\nFROM rabbitmq\nENV A=1 `\n B=2")
+    assert project.variables() == {"A": "1", "B": "2"}
+    build(project, "# a=b=c=d\n" * 100 + "FROM rabbitmq")
+    assert project.variables() == {}
+
+
 def test_a_missing_source_is_an_error(project):
     build(project, "", '{dockerfile_inline: "FROM rabbitmq\\nCOPY b.conf /"}')
     assert "dockerfile_inline: line 2: b.conf does not exist" in project.error()

@@ -122,6 +122,7 @@ BOMB = "x0: &x0 [a]\n" + "".join(f"x{i + 1}: &x{i + 1} [{f'*x{i},' * 9}]\n" for 
         ("mq: {image: rabbitmq, ports: ['${P}:${P}']}", "(not set: P)"),
         ("mq: {image: rabbitmq, env_file: a.env}", "create it, for example from a.env.example"),
         ("mq: {image: rabbitmq, env_file: a.env.example}", "a.env.example: line 2: expected"),
+        ("mq: {image: rabbitmq, env_file: '**'}", "** does not exist"),
         ("mq: {image: rabbitmq, secrets: [a]}", "not defined in the top-level secrets"),
     ],
     ids=lambda each: each[:40],
