@@ -17,7 +17,8 @@ from urllib.parse import urlsplit
 from .cli.rabbitmq_tools.launchers import tool_command
 from .cli.server_process import ServerProcess
 from .management.hosted_app import ensure_installed
-from .model.profile import DEFAULT, PROFILES
+from .model.profile import DEFAULT, profile_for_version
+from .server.protocols import AMQP, MANAGEMENT, METRICS, MQTT, STANDARD_PORTS
 
 if TYPE_CHECKING:
     import pika
@@ -27,13 +28,6 @@ __all__ = ["ExecResult", "RabbitMqContainer"]
 HOST = "127.0.0.1"
 CONFIG_DIRECTORIES = "/etc/rabbitmq", "/bitnami/rabbitmq/conf", "/opt/bitnami/rabbitmq/etc/rabbitmq"
 DATA_DIRECTORIES = re.compile(r"/var/lib/rabbitmq(/.*)?|/bitnami(/rabbitmq(/mnesia)?)?")
-METRICS_PORT = 15692
-STANDARD_PORTS = {
-    "amqp": 5672, "amqp/ssl": 5671, "mqtt": 1883, "mqtt/ssl": 8883, "http": 15672, "https": 15671,
-    "http/prometheus": METRICS_PORT, "https/prometheus": 15691, "http/web-mqtt": 15675,
-    "https/web-mqtt": 15676,
-}  # fmt: skip
-"""RabbitMQ's port for each protocol."""
 TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins", "rabbitmqadmin")
 
 
@@ -223,7 +217,7 @@ class RabbitMqContainer:
         if ready := running.server.ready():  # `rabbitmq-plugins` may have opened more
             ports |= self._host_ports(ready)
         if number not in ports:
-            if number in {STANDARD_PORTS["http"], METRICS_PORT}:
+            if number in {STANDARD_PORTS["http"], METRICS.port}:
                 ensure_installed()
             known = ", ".join(map(str, sorted(ports)))
             raise ConnectionError(f"the broker has no port {number}; its ports are {known}")
@@ -295,10 +289,10 @@ class RabbitMqContainer:
         return str(_host_path(config, path)) if is_file else argument
 
     def _options(self, config: Path) -> list[str]:
-        ports = {"port": self.port, "mqtt": STANDARD_PORTS["mqtt"]}
+        ports = {AMQP.option: self.port, MQTT.option: MQTT.port}
         with suppress(ImportError):
             ensure_installed()
-            ports |= {"management": STANDARD_PORTS["http"], "metrics": METRICS_PORT}
+            ports |= {each.option: each.port for each in (MANAGEMENT, METRICS)}
         others = self._bound_ports.keys() - ports.values()
         return [
             *(f"--map-port={self._bound_ports[port]}:{port}" for port in others),
@@ -313,7 +307,7 @@ class RabbitMqContainer:
     def _host_ports(self, ready: Mapping[str, Any]) -> dict[int, int]:
         """Return the host port for each container port, from the broker's ready file."""
         ports = {STANDARD_PORTS[protocol]: each[0] for protocol, each in ready["ports"].items()}
-        for port, url in ((self.port, ready["url"]), (METRICS_PORT, ready["metrics"])):
+        for port, url in ((self.port, ready["url"]), (METRICS.port, ready["metrics"])):
             if url is not None:
                 ports[port] = urlsplit(url).port or 0
         return ports
@@ -337,11 +331,7 @@ def _host_path(config: Path, path: PurePosixPath) -> Path:
 
 
 def _profile_for(image: str) -> str:
-    """Return the oldest profile of the tag's major version that is at least as new as the tag."""
-    tag = re.search(r":(\d+)(?:\.(\d+))?[^/:]*(?:@.*)?$", image)
-    names = [name for name in PROFILES if tag and name.startswith(f"rabbitmq-{tag[1]}.")]
-    if tag is None or not names:
+    try:
+        return profile_for_version(image).name
+    except ValueError:  # another image, or a tag that is no version
         return DEFAULT
-    if tag[2] is None:
-        return DEFAULT if DEFAULT in names else names[-1]
-    return next((each for each in names if int(each.partition(".")[2]) >= int(tag[2])), names[-1])

@@ -49,11 +49,14 @@ GROUPS = {
     "other tools": ("bridge", "record", "replay", "differential", "completion"),
 }  # fmt: skip
 """The sections of `minibroker --help`."""
+_SHARED_LATER_OPTIONS = {
+    "--compose", "--compose-scripts", "--no-compose-scripts", "--map-host", "--cors-origins",
+    "--cors-max-age",
+}  # fmt: skip
 LATER_OPTIONS = {
     "minibroker serve": [
         {"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"},
-        {"--init", "--copy", "--service"},
-        {"--compose", "--compose-scripts", "--no-compose-scripts"},
+        {"--init", "--copy", "--service", *_SHARED_LATER_OPTIONS},
     ],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},
@@ -61,7 +64,7 @@ LATER_OPTIONS = {
             "--app", "--wait-for", "--explore", "--explore-option", "--reset", "--supervised",
             "--case", "--baseline", "--update-baseline", "--drop-oldest",
         },
-        {"--compose", "--compose-scripts", "--no-compose-scripts"},
+        _SHARED_LATER_OPTIONS,
     ],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],
     "minibroker peek": [{"--from", "--until"}],

@@ -10,7 +10,6 @@ from typing import Any
 from ..broker.broker import Broker
 from ..management.to_json import VERBS
 from ..model.access import Permissions
-from ..model.users import GUEST
 from ..server.settings import OptionError, parse_name
 
 logger = logging.getLogger("minibroker.serve")
@@ -45,26 +44,6 @@ class DefaultUser:
     """Whether the user is also created if definitions without users are loaded."""
 
 
-def add_default_user(broker: Broker, values: Mapping[str, Any]) -> None:
-    """Create the default user, unless the broker has users or definitions are configured."""
-    user: DefaultUser | None = values["default-user"]
-    if user is None or user.is_implicit:
-        return
-    if broker.users.by_name or (values["definitions"] is not None and not user.despite_definitions):
-        reason = "the broker has users" if values["definitions"] is None else "of the definitions"
-        logger.info("the default user %r is not created or changed, because %s", user.name, reason)
-        return
-    vhosts = {user.vhost}
-    if user.permissions is None:
-        # A test broker derives the permissions in new virtual hosts from those in `/`.
-        vhosts |= {*values["vhost"], *(["/"] if values["test"] else [])}
-    patterns = user.permissions or dict.fromkeys(VERBS, ".*")
-    permissions = dict.fromkeys(sorted(vhosts & broker.vhosts.keys()), patterns)
-    apply_accounts(broker, [Account(user.name, user.password, user.tags, permissions)])
-    if user.password == GUEST and user.name != GUEST:
-        logger.warning("the default user %r has the default password; set default_pass", user.name)
-
-
 def add_other_vhosts(broker: Broker, user: DefaultUser) -> None:
     """Create the default user's other virtual hosts, and grant access if the user exists."""
     for name in user.other_vhosts:
@@ -73,19 +52,21 @@ def add_other_vhosts(broker: Broker, user: DefaultUser) -> None:
             broker.set_permissions(user.name, name, configure=".*", write=".*", read=".*")
 
 
-def accounts_of(values: Mapping[str, Any]) -> list[Account]:
-    """Return the users in the collected options. `--user` overrides a table of the same name.
+def accounts_of(
+    tables: Iterable[Mapping[str, Any]], logins: Iterable[tuple[str, str]] = ()
+) -> list[Account]:
+    """Return the users of the `[[users]]` tables and `--user`, which overrides a table.
 
     Raises:
         OptionError: A `[[users]]` table is invalid, or two tables have the same name.
     """
     found: dict[str, Account] = {}
-    for table in values.get("users", ()):
+    for table in tables:
         account = _account(table)
         if account.name in found:
             raise OptionError(f"[[users]] {account.name}: this user is defined twice")
         found[account.name] = account
-    for name, password in values.get("user", ()):
+    for name, password in logins:
         found[name] = Account(name, password, ["administrator"])
     return list(found.values())
 

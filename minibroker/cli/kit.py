@@ -7,17 +7,16 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..management.errors import ApiError
 from ..server import Server
-from ..server.settings import OptionError, profile_of
+from ..server.settings import OptionError
 from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
 from ..testing.waiting.heartbeats import send_heartbeats
+from .config import ServeConfig
 
 MARKER_FILE = "minibroker-test.json"
 
@@ -72,22 +71,22 @@ class BrokerUnderTest:
     """Seconds that clients get to respond at shutdown; a test's clients are often gone or stuck."""
 
     def __init__(
-        self, values: Mapping[str, Any], memory_limit: int | None = None, clock: Clock | None = None
+        self, config: ServeConfig, memory_limit: int | None = None, clock: Clock | None = None
     ) -> None:
-        self._values = values
-        self._data = None if values["data"] is None else DataDirectoryMarker(values["data"])
+        self._config = config
+        self._data = None if config.data is None else DataDirectoryMarker(config.data)
         clock = clock or self._clock()
         self.broker = TestBroker(
             clock=clock,
-            profile=profile_of(values),
+            profile=config.profile,
             memory_limit=memory_limit,
-            data=values["data"],
+            data=config.data,
         )
         if self._data is not None:
             self._data.save_time(clock.now())
 
     def _clock(self) -> Clock:
-        if self._values["clock"] == "system":
+        if self._config.clock == "system":
             return SystemClock()
         stopped = None if self._data is None else self._data.time
         return ManualClock() if stopped is None else ManualClock(stopped)
@@ -105,8 +104,9 @@ class BrokerUnderTest:
         self.broker._hosted.append(borrowed)
         send_heartbeats(server)
         on_clock_moved = None if self._data is None else self._data.save_time
-        target = Target(self.broker, borrowed, self._values["vhost"], on_clock_moved)
-        host, port = self._values["control"]
+        target = Target(self.broker, borrowed, self._config.vhost, on_clock_moved)
+        assert self._config.control is not None
+        host, port = self._config.control
         try:
             self._endpoint = serve_control(target, host, port)
             return self._endpoint

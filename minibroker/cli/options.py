@@ -6,17 +6,31 @@ The precedence is: command line, then environment, then configuration file, then
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import fields, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..common.advice import closest_match, did_you_mean
 from ..common.text_values import split_commas
 from ..common.userfiles import expand_home, parse_toml, read_text
-from ..server.settings import INVALID_PID, LISTEN, OPTIONS, USER, Option, OptionError
-from .ports import with_host_ports
+from ..model.profile import get_profile
+from ..server.protocols import AMQP, PROTOCOLS, WEB_MQTT
+from ..server.settings import (
+    INVALID_PID,
+    LISTEN,
+    OPTIONS,
+    PROFILE_SETTINGS,
+    USER,
+    Option,
+    OptionError,
+    ServerSettings,
+)
+from .accounts import accounts_of
+from .config import ListenerConfig, Origin, ServeConfig
+from .listener_options import ListenerOptions, from_table
 from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
-from .rabbitmq_conf.listeners import MQTT_PORT, WEB_MQTT_PORT, management_reaches_beyond
+from .rabbitmq_conf.listeners import management_bypasses_web_mqtt_port
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}
@@ -24,132 +38,126 @@ TABLES = {"listen": LISTEN, "users": USER}
 KNOWN = {option.name: option for option in OPTIONS}
 MINIBROKER_ONLY_KEYS = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in SHARED_KEYS}
 """Keys that never appear in a `rabbitmq.conf`, and so identify a file as MiniBroker's TOML."""
+_PLAIN_FIELDS = {each.name for each in fields(ServeConfig)} - {"profile"}
 _IGNORED_VARIABLES = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
 """Variables that Kubernetes sets for a service named `minibroker`, and our own non-option ones."""
 
 
-def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, Any]:
-    """Merge all sources of settings into one dict.
+def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> ServeConfig:
+    """Merge all sources of settings.
+
+    An option that is not set has its default, or its test default with `--test`.
 
     Args:
         given: The command-line values: strings or lists of strings, `None` for an option that was
             not given. "config" is the path of the configuration file.
         environment: The environment variables.
 
-    Returns:
-        The value of every option by name, the file's "listen" and "users" tables, and "notes", a
-        list of warnings to log. An option that is not set has its default, or its test default with
-        `--test`. A RabbitMQ configuration adds "default-user", "password-hashing", "cluster-name",
-        "profile-changes", "config-directory", the TLS listeners "mqtt-listen", "management-tls",
-        "metrics-tls" and "web-mqtt-tls", "replaceable-ports" (see `with_host_ports`), and
-        "from-rabbitmq", the names of the values that it set.
-
     Raises:
         OptionError: A key or value is invalid, the file cannot be read, or it has a restriction
             that MiniBroker cannot enforce.
     """
-    config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
-    rabbitmq_config, content = _read(config, environment, given)
-    has_listeners = "listen" in rabbitmq_config.settings and "listen" not in content
-    tables = {
-        name: [
-            _table(each, name, str(config))
-            for source in (content, rabbitmq_config.settings)
-            for each in _tables(source.pop(name, []), name)
-        ]
+    path = given.get("config") or environment.get(f"{PREFIX}CONFIG")
+    rabbitmq, content = _read(path, environment, given)
+    listen, users = (
+        [_table(each, name, f"{path}: [[{name}]]") for each in _tables(content.pop(name, []), name)]
         for name in TABLES
-    }
+    )
     for key in content:
         if key not in KNOWN:
             hint = did_you_mean(key, KNOWN) or "; see `minibroker serve --help`"
-            raise OptionError(f"{config}: unknown option {key!r}{hint}")
-    # The raw value of each option and its origin. Later sources override earlier ones.
-    raw = {name: (value, f"{config}: {name}") for name, value in content.items()}
-    raw |= {
-        name: (rabbitmq_config.settings[name], at) for name, at in rabbitmq_config.locations.items()
-    }
+            raise OptionError(f"{path}: unknown option {key!r}{hint}")
+    # Later sources override earlier ones.
+    raw = {name: _Raw(value, f"{path}: {name}") for name, value in content.items()}
+    for name, location in rabbitmq.locations.items():
+        raw[name] = _Raw(rabbitmq.settings[name], location, "rabbitmq")
     for option in OPTIONS:
         variable = PREFIX + option.key.upper()
         if given.get(option.key) is not None:
-            raw[option.name] = given[option.key], f"--{option.name}"
+            raw[option.name] = _Raw(given[option.key], f"--{option.name}")
         elif environment.get(variable):
-            raw[option.name] = _split(option, environment[variable]), variable
-    values = {name: _value(KNOWN[name], *raw[name]) for name in KNOWN if name in raw}
+            raw[option.name] = _Raw(_split(option, environment[variable]), variable)
+    values = _parse_all(raw)
+    origins = {name: raw[name].origin if name in raw else "default" for name in KNOWN}
+    listeners = _listeners(ListenerOptions(values, origins, rabbitmq.enabled), listen, rabbitmq)
+    if values["web-mqtt"] is None and origins[WEB_MQTT.option] == "rabbitmq":
+        values["web-mqtt"] = not management_bypasses_web_mqtt_port(listeners)
+    config = ServeConfig(
+        listeners=listeners,
+        paths={each: values[each.path_option] or "" for each in PROTOCOLS if each.path_option},
+        settings=ServerSettings(
+            **_set_values(values, (each.name for each in fields(ServerSettings)))
+        ),
+        profile=replace(
+            get_profile(values["profile"]),
+            **{**rabbitmq.profile_changes, **_set_values(values, PROFILE_SETTINGS)},
+        ),
+        accounts=accounts_of(users, values["user"]),
+        default_user=rabbitmq.default_user,
+        password_hashing=rabbitmq.hashing,
+        vhost_origin=origins["vhost"],
+        definitions_origin=origins["definitions"],
+        cluster_name=rabbitmq.cluster_name,
+        config_directory=rabbitmq.directory.path.absolute() if rabbitmq.directory else None,
+        notes=rabbitmq.notes + _file_notes(rabbitmq, values, listeners),
+        **{option.key: values[option.name] for option in OPTIONS if option.key in _PLAIN_FIELDS},
+    )
+    rabbitmq.check(config)
+    return config
+
+
+class _Raw(NamedTuple):
+    """An option's value before it is parsed."""
+
+    value: object
+    location: str
+    origin: Origin = "option"
+
+
+def _parse_all(raw: Mapping[str, _Raw]) -> dict[str, Any]:
+    """Return the value of every option by its name."""
+    values = {name: _value(KNOWN[name], raw[name]) for name in KNOWN if name in raw}
     # With `--ctl-dir`, the parent also identifies a `minibroker run`, which may be process 1.
     if values.get("parent-pid") == 1 and "ctl-dir" not in values:
-        raise OptionError(f"{raw['parent-pid'][1]}: '1': {INVALID_PID}")
-    defaults: dict[str, Any] = {
-        each.name: [] if each.repeatable else each.default for each in OPTIONS
-    }
-    if values.get("test"):
-        defaults |= {
-            each.name: each.test_default for each in OPTIONS if each.test_default is not None
-        }
-    from_rabbitmq = {name for name, at in rabbitmq_config.locations.items() if raw[name][1] == at}
-    from_rabbitmq |= {"listen"} if has_listeners else set()
-    values = defaults | values | tables | {"from-rabbitmq": from_rabbitmq}
-    values |= _rabbitmq_listeners(rabbitmq_config, values, str(config))
-    values |= _web_mqtt(rabbitmq_config, values)
-    rabbitmq_config.check(values)
-    directory = rabbitmq_config.directory
-    return with_host_ports(values, rabbitmq_config.notes) | {
-        "cluster-name": rabbitmq_config.cluster_name,
-        "profile-changes": rabbitmq_config.profile_changes,
-        "config-directory": None if directory is None else directory.path.absolute(),
-        "default-user": rabbitmq_config.default_user,
-        "password-hashing": rabbitmq_config.hashing,
-        "notes": rabbitmq_config.notes + _file_notes(rabbitmq_config, values),
-    }
+        raise OptionError(f"{raw['parent-pid'].location}: '1': {INVALID_PID}")
+    for option in OPTIONS:
+        if values.get("test") and option.test_default is not None:
+            values.setdefault(option.name, option.test_default)
+        values.setdefault(option.name, [] if option.repeatable else option.default)
+    return values
 
 
-def _rabbitmq_listeners(
-    config: Configuration, values: Mapping[str, Any], path: str
-) -> dict[str, Any]:
-    """Return the listeners of a RabbitMQ configuration that have no option or depend on one."""
-    tables = config.settings.get("mqtt-listen", ())
-    found: dict[str, Any] = {"mqtt-listen": [_table(each, "listen", path) for each in tables]}
-    for name in ("management", "metrics", "web-mqtt"):
-        table = config.settings.get(f"{name}-tls")
-        is_off = values[name] is False and name not in values["from-rabbitmq"]
-        found[f"{name}-tls"] = None if table is None or is_off else _table(table, "listen", path)
-    if config.enables_mqtt and not values["mqtt"]:
-        found["mqtt"] = [_default_address(values, MQTT_PORT)]
-    if config.enables_web_mqtt and values["web-mqtt-port"] is None:
-        found["web-mqtt-port"] = _default_address(values, WEB_MQTT_PORT)
-    return found | {"from-rabbitmq": values["from-rabbitmq"] | set(filter(found.get, found))}
+def _set_values(values: Mapping[str, Any], keys: Iterable[str]) -> dict[str, Any]:
+    """Return the options with these keys, except for those that are not set."""
+    found = {key: values.get(key.replace("_", "-")) for key in keys}
+    return {key: value for key, value in found.items() if value is not None}
 
 
-def _default_address(values: Mapping[str, Any], port: int) -> tuple[str, int]:
-    is_mapped = any(configured == port for _, configured in values["map-port"])
-    return values["host"], port if values["port"] or is_mapped else 0
+def _listeners(
+    options: ListenerOptions, tables: list[dict[str, Any]], rabbitmq: Configuration
+) -> tuple[ListenerConfig, ...]:
+    additional = [from_table(AMQP, table) for table in tables]
+    for protocol, table, location in rabbitmq.listeners:
+        if not options.is_off(protocol):
+            if isinstance(table, OptionError):
+                raise table
+            additional.append(from_table(protocol, _table(table, "listen", location), "rabbitmq"))
+    listeners = options.listeners(additional)
+    rabbitmq.notes += options.ports.notes()
+    return listeners
 
 
-def _web_mqtt(config: Configuration, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Reconcile a configured Web MQTT port with `--web-mqtt`, and return the changed values."""
-    address, origins = values["web-mqtt-port"], values["from-rabbitmq"]
-    if not address or "web-mqtt-port" not in origins:
-        return {}
-    if values["web-mqtt"] is False and "web-mqtt" not in origins:
-        return {"web-mqtt-port": False}
-    is_bypassed = "web-mqtt-port" in config.settings and management_reaches_beyond(
-        address[0], values
-    )
-    return {"web-mqtt": False} if is_bypassed and values["web-mqtt"] is None else {}
-
-
-def _file_notes(config: Configuration, values: Mapping[str, Any]) -> list[str]:
+def _file_notes(
+    rabbitmq: Configuration, values: Mapping[str, Any], listeners: Iterable[ListenerConfig]
+) -> list[str]:
     """Return warnings about the replaced paths and the unused files in RabbitMQ's directory."""
-    if (directory := config.directory) is None:
+    if (directory := rabbitmq.directory) is None:
         return []
-    tables = values, values["management-tls"], values["metrics-tls"], values["web-mqtt-tls"]
-    paths = [
-        table[name]
-        for table in (*tables, *values["listen"], *values["mqtt-listen"])
-        for name in table or ()
-        if name in KNOWN and KNOWN[name].metavar in {"FILE", "DIR", "PATH"} and table[name]
-    ]
+    paths = [values[each.name] for each in OPTIONS if each.metavar in {"FILE", "DIR", "PATH"}]
+    for tls in filter(None, (each.tls for each in listeners)):
+        paths += tls.cert, tls.key, tls.ca
     notes = list(dict.fromkeys(directory.notes))
-    if unused := directory.unused(paths):
+    if unused := directory.unused(filter(None, paths)):
         hint = "" if directory.is_complete else f"; --config {directory.path} reads the directory"
         notes.append(f"{directory.path}: files that are not used: {', '.join(unused)}{hint}")
     return notes
@@ -207,10 +215,11 @@ def _split(option: Option, text: str) -> str | list[str]:
     return split_commas(text)
 
 
-def _value(option: Option, raw: object, where: str) -> Any:
+def _value(option: Option, raw: _Raw) -> Any:
     if not option.repeatable:
-        return _parsed(option, raw, where)
-    return [_parsed(option, each, where) for each in (raw if isinstance(raw, list) else [raw])]
+        return _parsed(option, raw.value, raw.location)
+    values = raw.value if isinstance(raw.value, list) else [raw.value]
+    return [_parsed(option, each, raw.location) for each in values]
 
 
 def _parsed(option: Option, value: object, where: str) -> Any:
@@ -233,6 +242,10 @@ def _toml(path: str) -> dict[str, Any]:
     try:
         content = parse_toml(read_text(path))
     except ValueError as error:  # invalid TOML or invalid encoding
+        if path.lower().endswith((".yml", ".yaml")):
+            raise OptionError(
+                f"--config expects TOML or rabbitmq.conf; for a Compose file, use --compose {path}"
+            ) from None
         raise OptionError(f"{path} is not valid TOML: {error}") from None
     return _with_dashes(content, path)
 
@@ -254,16 +267,16 @@ def _tables(tables: object, name: str) -> list[dict[str, Any]]:
     return tables
 
 
-def _table(table: dict[str, Any], name: str, config: str) -> dict[str, Any]:
+def _table(table: dict[str, Any], name: str, location: str) -> dict[str, Any]:
     keys = TABLES[name]
     result: dict[str, Any] = {}
-    for key, value in _with_dashes(table, f"{config}: [[{name}]]").items():
+    for key, value in _with_dashes(table, location).items():
         if key not in keys:
             raise OptionError(
-                f"{config}: unknown key {key!r} in [[{name}]]; valid keys are {', '.join(keys)}"
+                f"{location.removesuffix(f' [[{name}]]')} unknown key {key!r} in [[{name}]]; valid "
+                f"keys are {', '.join(keys)}"
             )
-        where = f"{config}: [[{name}]] {key}"
-        result[key] = _parsed(KNOWN[key], value, where) if key in KNOWN else value
+        result[key] = _parsed(KNOWN[key], value, f"{location} {key}") if key in KNOWN else value
     return result
 
 

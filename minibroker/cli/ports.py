@@ -1,111 +1,97 @@
-"""Changes the port numbers in the options of `minibroker serve`, for all listeners alike."""
+"""Changes the addresses of listeners: from a container's to this machine's, and for a restart."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeAlias
+
+from .config import ListenerConfig, ServeConfig
 
 if TYPE_CHECKING:
     from ..server.sockets import Listener
 
 Ports: TypeAlias = dict[str, list[int]]
-"""The ports of each protocol, in the order of opening. The protocol names are RabbitMQ's."""
-
-SERVICES = {
-    "port": "amqp",
-    "listen": "amqp",
-    "mqtt": "mqtt",
-    "mqtt-listen": "mqtt",
-    "management": "http",
-    "management-tls": "https",
-    "metrics": "http/prometheus",
-    "metrics-tls": "https/prometheus",
-    "web-mqtt-port": "http/web-mqtt",
-    "web-mqtt-tls": "https/web-mqtt",
-    "control": "control",
-}
-"""The options that contain ports, in the order of opening, and their protocols without `/ssl`."""
+"""The ports by RabbitMQ's name for the listener, in the order of opening."""
+CONTROL = "control"
+"""The key in `Ports` for the control endpoint of a test broker."""
 
 
-def ports_of(listeners: Iterable[Listener], *, merge_tls: bool = False) -> Ports:
-    """Return the TCP ports of listeners. With `merge_tls`, `amqp/ssl` counts as `amqp`."""
+def ports_of(listeners: Iterable[Listener]) -> Ports:
+    """Return the TCP ports of open listeners."""
     found: Ports = {}
-    for protocol, port in dict.fromkeys((each.protocol, each.port) for each in listeners):
+    for name, port in dict.fromkeys((each.protocol, each.port) for each in listeners):
         if port:
-            name = protocol.removesuffix("/ssl") if merge_tls else protocol
             found.setdefault(name, []).append(port)
     return found
 
 
-def with_host_ports(values: Mapping[str, Any], notes: list[str]) -> dict[str, Any]:
-    """Apply `--map-port` and `--port 0` to the ports of a RabbitMQ configuration.
+class PortMap:
+    """Applies `--map-port`, `--map-host` and `--port 0`.
 
-    Those are ports inside a container, where they cannot collide. With `--port 0`, the result
-    therefore lists them in "replaceable-ports": a listener that cannot bind one uses a free port
-    instead. Warnings are added to `notes`.
+    The ports of a RabbitMQ configuration are ports inside a container, where they cannot collide.
+    With `--port 0` or `--map-host`, a free port may therefore replace one that is not mapped.
+
+    Args:
+        mappings: The host, the port and the configured port of each `--map-port`.
+        host: The value of `--map-host`.
+        is_automatic: Whether `--port` is 0.
     """
-    configured = values["from-rabbitmq"]
-    mapped: dict[int, int] = {inner: outer for outer, inner in values["map-port"]}
-    is_automatic = values["port"] == 0 and "port" not in configured
-    seen: set[int] = set()
 
-    def change(name: str, port: int) -> int:
-        if not port or (name not in configured and port not in mapped):
-            return port
-        seen.add(port)
-        return mapped.get(port, 0 if is_automatic and port in mapped.values() else port)
+    def __init__(
+        self, mappings: Iterable[tuple[str | None, int, int]], host: str | None, is_automatic: bool
+    ) -> None:
+        self._mapped = {configured: (address, port) for address, port, configured in mappings}
+        self._host, self._is_automatic = host, is_automatic
+        self._unused = set(self._mapped)
+        self.changes_hosts = bool(host) or any(each for each, _ in self._mapped.values())
 
-    defaults = {
-        name: (values["host"], port)
-        for name, port in (("management", 15672), ("metrics", 15692))
-        if values[name] is None and port in mapped
-    }
-    result = _with_changed_ports({**values, **defaults}, change)
-    result["replaceable-ports"] = seen - {*mapped, *mapped.values()} if is_automatic else set()
-    notes += [
-        f"--map-port {mapped[port]}:{port} has no effect: no listener has port {port}"
-        for port in sorted(mapped.keys() - seen)
-    ]
-    return result
+    def is_mapped(self, port: int) -> bool:
+        """Return whether a `--map-port` applies to a configured port."""
+        return port in self._mapped
+
+    def apply(self, listener: ListenerConfig, keep_host: bool = False) -> ListenerConfig:
+        """Return a listener with its address on this machine. `keep_host` ignores `--map-host`."""
+        port, origin = listener.port, listener.origin
+        if self._host and origin != "option" and not keep_host:
+            listener = replace(listener, host=self._host)
+        if port and port in self._mapped:
+            self._unused.discard(port)
+            host, port = self._mapped[port]
+            origin = "option" if origin == "default" else origin
+            return replace(listener, host=host or listener.host, port=port, origin=origin)
+        is_configured = origin != "option" if self._host else origin == "rabbitmq"
+        if not (port and is_configured and (self._host or self._is_automatic)):
+            return listener
+        is_taken = any(port == each for _, each in self._mapped.values())
+        return replace(listener, port=0) if is_taken else replace(listener, is_replaceable=True)
+
+    def notes(self) -> list[str]:
+        """Return a warning for each `--map-port` that `apply` has not used."""
+        return [
+            f"--map-port {self._mapped[port][1]}:{port} has no effect: no listener has port {port}"
+            for port in sorted(self._unused)
+        ]
 
 
-def with_previous_ports(values: Mapping[str, Any], previous: Ports) -> dict[str, Any]:
+def with_previous_ports(config: ServeConfig, previous: Ports) -> ServeConfig:
     """Replace automatic and replaced ports with those bound before, so a restart keeps them."""
-    values = dict(values)
-    for name in ("management", "metrics"):
-        if values[name] is None and SERVICES[name] in previous:
-            values[name] = values["host"], 0
-    fixed: set[int] = set()
 
-    def record(name: str, port: int) -> int:
-        was_bound = port in previous.get(SERVICES[name], ())
-        if port and (was_bound or port not in values["replaceable-ports"]):
-            fixed.add(port)
-        return port
+    def is_fixed(each: ListenerConfig) -> bool:
+        if each.port in previous.get(each.name, ()):
+            return True
+        is_automatic = each.origin == "default" and each.protocol.is_http
+        return bool(each.unix or (each.port and not each.is_replaceable and not is_automatic))
 
-    _with_changed_ports(values, record)
-    free = {
-        protocol: iter([port for port in previous.get(protocol, ()) if port not in fixed])
-        for protocol in SERVICES.values()
-    }
-    return _with_changed_ports(
-        values, lambda name, port: port if port in fixed else next(free[SERVICES[name]], port)
-    )
-
-
-def _with_changed_ports(
-    values: Mapping[str, Any], change: Callable[[str, int], int]
-) -> dict[str, Any]:
-    """Return the options with each port replaced by `change(option name, port)`."""
-
-    def changed(name: str, value: Any) -> Any:
-        match value:
-            case list():
-                return [changed(name, each) for each in value]
-            case (host, port):
-                return host, change(name, port)
-            case {"port": port}:
-                return {**value, "port": change(name, port)}
-        return change(name, value) if name == "port" else value
-
-    return {**values, **{name: changed(name, values[name]) for name in SERVICES}}
+    fixed = {each.port for each in config.listeners if is_fixed(each)}
+    free = {name: [port for port in ports if port not in fixed] for name, ports in previous.items()}
+    listeners = []
+    for each in config.listeners:
+        left = None if is_fixed(each) else free.get(each.name)
+        listener = replace(each, port=left.pop(0), is_replaceable=False) if left else each
+        is_required = each.origin == "default" and each.name in previous  # clients know the port
+        listeners.append(replace(listener, origin="option") if is_required else listener)
+    control = config.control
+    if control and not control[1] and CONTROL in previous:
+        control = control[0], previous[CONTROL][0]
+    return replace(config, listeners=tuple(listeners), control=control)

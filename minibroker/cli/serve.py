@@ -1,7 +1,7 @@
 """`minibroker serve`: runs a broker as a server until it receives a signal.
 
-Once it accepts connections, it prints a `ready` line to standard output, plus one line each for
-`--mqtt` and `--management`. Logs and errors go to standard error.
+Once it accepts connections, it prints a `ready` line to standard output, plus one line for
+each other messaging port and for `--management`. Logs and errors go to standard error.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ import signal
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack, ExitStack, closing, suppress
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TextIO
 
 from ..broker.broker import Broker
 from ..common.descriptors import raise_open_file_limit
@@ -26,11 +27,13 @@ from ..management.hosted_app import ensure_installed
 from ..model.users import GUEST
 from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
-from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
+from ..server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS
+from ..server.settings import OPTIONS, OptionError
 from ..shared import ServingLock, take_over
 from . import logging_setup
-from .accounts import accounts_of, apply_accounts
-from .listeners import Listeners, open_http, open_web_mqtt
+from .accounts import apply_accounts
+from .config import ServeConfig
+from .listeners import Listeners
 from .memory import MemoryLimit
 from .options import collect, unknown_variable_warnings
 from .ports import ports_of
@@ -51,7 +54,7 @@ SWITCH_INTERVAL = 0.001
 """Seconds that the event loop waits for the GIL after each system call while the storage or clock
 thread is computing. Python's default is 5 ms.
 """
-DISK_LIMITS = "disk-limit", "disk-free-limit"
+_OTHER_MESSAGING = [each for each in PROTOCOLS if each is not AMQP and not each.is_http]
 LOOPS = {"auto": None, "asyncio": False, "uvloop": True}
 logger = logging.getLogger("minibroker.serve")
 
@@ -105,18 +108,26 @@ def _run(options: argparse.Namespace, previous: PreviousRun | None = None) -> in
 
         return serve(vars(options))
     try:
-        values = collect(vars(options), os.environ)
-        try:
-            loop = new_event_loop(LOOPS[values["loop"]], durable=bool(values["data"]))
-        except ImportError as error:
-            raise OptionError(f"--loop: {error}") from None
-        logging_setup.set_up(values["log-level"], values["log-format"])
-        for text in [*unknown_variable_warnings(os.environ), *values["notes"]]:
-            logger.warning("%s", text)
-        return BrokerProcess(vars(options), values).run(loop, previous)
+        config = collect(vars(options), os.environ)
+        loop = set_up_process(config, os.environ)
+        return BrokerProcess(vars(options), config).run(loop, previous)
     except OptionError as error:
         print(f"minibroker: {error}", file=sys.stderr)
         return 2
+
+
+def set_up_process(
+    config: ServeConfig, environment: Mapping[str, str], log: TextIO | None = None
+) -> asyncio.AbstractEventLoop:
+    """Set up logging, log the warnings, and return a new event loop. Raises `OptionError`."""
+    try:
+        loop = new_event_loop(LOOPS[config.loop], durable=bool(config.data))
+    except ImportError as error:
+        raise OptionError(f"--loop: {error}") from None
+    logging_setup.set_up(config.log_level, config.log_format, log)
+    for text in [*unknown_variable_warnings(environment), *config.notes]:
+        logger.warning("%s", text)
+    return loop
 
 
 def _tune_garbage_collector() -> None:
@@ -132,12 +143,11 @@ def _tune_garbage_collector() -> None:
     gc.set_threshold(10_000, 2, 25)
 
 
-def _history_limit(values: Mapping[str, Any]) -> int:
+def _history_limit(config: ServeConfig) -> int:
     """Return `--history`, which defaults to 0 if no HTTP API could show the history."""
-    if values["history"] is not None:
-        return int(values["history"])
-    is_off = values["management"] is False and values["management-tls"] is None
-    if is_off or values["no-management"]:
+    if config.history is not None:
+        return config.history
+    if not config.serves(MANAGEMENT):
         return 0
     try:
         ensure_installed()
@@ -153,40 +163,43 @@ def _one_per_port(urls: list[str]) -> list[str]:
     return list(first.values())
 
 
+def _check_combinations(config: ServeConfig) -> None:
+    if not config.test and (config.clock != "system" or config.control is not None):
+        raise OptionError(
+            f"--{'control' if config.clock == 'system' else 'clock'} requires --test; use it only "
+            "for tests, because any client that can reach a test broker has full control over it"
+        )
+    if config.drop_oldest and config.disk_limit is None:
+        raise OptionError("--drop-oldest requires --disk-limit")
+    limits = {"disk-limit": config.disk_limit, "disk-free-limit": config.disk_free_limit}
+    for name, limit in limits.items():
+        if limit is not None and config.data is None:
+            logger.warning("%s has no effect without --data", name)
+
+
 class BrokerProcess:
     """One run of `minibroker serve`. Any startup failure raises `OptionError`."""
 
-    def __init__(self, given: Mapping[str, Any], values: dict[str, Any]) -> None:
-        """Prepare the run. `given` is the raw command line, `values` the result of `collect`."""
-        for name in ("clock", "control"):
-            if not values["test"] and values[name] not in {None, "system"}:
-                raise OptionError(
-                    f"--{name} requires --test; use it only for tests, because any client "
-                    "that can reach a test broker has full control over it"
-                )
-        if values["drop-oldest"] and values["disk-limit"] is None:
-            raise OptionError("--drop-oldest requires --disk-limit")
-        for name in DISK_LIMITS:
-            if values[name] is not None and values["data"] is None:
-                logger.warning("%s has no effect without --data", name)
+    def __init__(self, given: Mapping[str, Any], config: ServeConfig) -> None:
+        """Prepare the run. `given` is the raw command line, from which a reload starts."""
+        _check_combinations(config)
         self.given = given
-        self.values = self._configured = values
-        """The options in effect. With `--ctl-dir`, they follow the bound ports and the plugins."""
-        self.listeners = Listeners(values)
+        self.config = self._configured = config
+        """The settings in effect. With `--ctl-dir`, they follow the bound ports and the plugins."""
+        self.listeners: Listeners
         self.broker: Broker
         self.server: Server | None = None
         """The server, or `None` while the broker does not accept clients."""
         self.kit: BrokerUnderTest | None = None
         """The test broker, with `--test`."""
-        self.urls: dict[str, str | None] = {}
-        """The URLs of the HTTP endpoints, by option name."""
-        self._memory = MemoryLimit(values["memory-limit"])
+        self.control_url: str | None = None
+        self._memory = MemoryLimit(config.memory_limit)
         # When process 1 exits, its container ends with all processes in it.
-        self._parent = None if values["parent-pid"] in {None, 1} else Parent(values["parent-pid"])
-        self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
+        self._parent = (
+            Parent(config.parent_pid) if config.parent_pid and config.parent_pid != 1 else None
+        )
+        self._ready = ReadyFile(config.ready_file) if config.ready_file else None
         self._ready_content: dict[str, object] | None = None
-        self._prints_management = values["management"] is not None
-        """A script that did not pass `--management` expects no such line on standard output."""
         self._node: ManagedNode | None = None
         """The target of the RabbitMQ tools, with `--ctl-dir`."""
         self._serving_lock: ServingLock | None = None
@@ -211,7 +224,7 @@ class BrokerProcess:
 
     def _run_in(self, loop: asyncio.AbstractEventLoop, previous: PreviousRun | None) -> int:
         with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as stack:
-            if self.values["ctl-dir"] is not None:
+            if self.config.ctl_dir is not None:
                 from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
 
                 self._node = stack.enter_context(closing(ManagedNode(self, previous)))
@@ -219,7 +232,7 @@ class BrokerProcess:
             try:
                 if self._node is not None:
                     self._node.load_state()
-                prepare(self.broker, self.values)
+                prepare(self.broker, self.config)
                 runner.run(self._serve())
                 if self._node is not None and (self._parent is None or self._parent.alive()):
                     self._node.save_state()
@@ -237,8 +250,10 @@ class BrokerProcess:
         """Open the broker, at the start or after `close_broker`. Raises `OptionError`."""
         with ExitStack() as locks:
             self.broker = self._open_broker(locks)
-            limits = [self.values[name] for name in (*DISK_LIMITS, "drop-oldest")]
-            self.broker.require_disk_limits(*limits)
+            config = self.config
+            self.broker.require_disk_limits(
+                config.disk_limit, config.disk_free_limit, config.drop_oldest
+            )
             self._while_open = locks.pop_all()
 
     def close_broker(self) -> None:
@@ -251,25 +266,24 @@ class BrokerProcess:
 
         `locks` must be exited after the broker has closed.
         """
-        values, data = self.values, self.values["data"]
+        config, data = self.config, self.config.data
         try:
-            if values["test"]:
+            if config.test:
                 # Importing the test kit takes 50 ms, so it is done only when needed.
                 from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
                 clock = None if self.kit is None else self.kit.broker.clock
-                self.kit = BrokerUnderTest(values, self._memory.counted, clock)
+                self.kit = BrokerUnderTest(config, self._memory.counted, clock)
                 return self.kit.broker
             if data is not None:
                 with suppress(OSError):  # reported by `Broker` or `_share`
                     self._serving_lock = locks.enter_context(take_over(data))
-            profile, limit = profile_of(values), self._memory.counted
             return Broker(
-                profile=profile,
-                memory_limit=limit,
+                profile=config.profile,
+                memory_limit=self._memory.counted,
                 data=data,
-                fsync=values["fsync"],
-                history=_history_limit(values),
+                fsync=config.fsync,
+                history=_history_limit(config),
             )
         except LogLocked as error:
             raise OptionError(
@@ -320,16 +334,14 @@ class BrokerProcess:
         self._while_open.enter_context(self._memory.enforce(broker._model))
         if broker._message_history is not None and kit is None:
             broker._message_history.fit_into(self._memory.process_limit)
-        self.server = server = Server(broker, server_settings_of(self.values), own_loop=True)
-        await self.listeners.open(server)
-        self.urls = {"control": None}
-        if kit is not None:
-            control = kit.open_control(server)
-            self._while_listening.callback(control.close)
-            self.urls["control"] = control.url
-        handler = None if kit is None else kit.control
-        self.urls |= open_http(broker, self.values, handler, self.listeners)
-        open_web_mqtt(broker, self.values, self.listeners)
+        self.server = server = Server(broker, self.config.settings, own_loop=True)
+        self.listeners = Listeners(broker, server, None if kit is None else kit.control)
+        for protocol in PROTOCOLS:
+            if protocol is MANAGEMENT and kit is not None:  # the web UI uses the control endpoint
+                control = kit.open_control(server)
+                self._while_listening.callback(control.close)
+                self.control_url = control.url
+            await self.listeners.open(self.config, protocol)
         if broker.directory is not None:
             self._share(broker, server)
         _tune_garbage_collector()
@@ -355,16 +367,19 @@ class BrokerProcess:
     # -- Announcements
 
     def _announce(self) -> None:
-        server, control, management = self.server, self.urls["control"], self.urls["management"]
+        server, control, management = self.server, self.control_url, self.listeners.url(MANAGEMENT)
         assert server is not None
         if control is not None:
             logger.info(
                 "test control endpoint on %s", control, extra={"fields": {"control": control}}
             )
         print(f"ready {server.url}", flush=True)
-        for url in _one_per_port(server.mqtt_urls):
-            print(f"mqtt {url}", flush=True)
-        if management is not None and self._prints_management:
+        for protocol in _OTHER_MESSAGING:
+            for url in _one_per_port(self.listeners.urls(protocol)):
+                print(f"{protocol.service} {url}", flush=True)
+        # A script that did not pass `--management` expects no such line.
+        origins = [each.origin for each in self._configured.listeners_of(MANAGEMENT)]
+        if management is not None and "default" not in origins:
             print(f"management {management}", flush=True)
         self._log_web_ui(management)
         self._memory.log()
@@ -376,7 +391,7 @@ class BrokerProcess:
         if url is not None:
             logger.info("management %s (web UI and HTTP API)", url)
         users = self.broker.users
-        is_configured = any(account.name == GUEST for account in accounts_of(self.values))
+        is_configured = any(account.name == GUEST for account in self.config.accounts)
         if not is_configured and users.exists(GUEST) and users.verify(GUEST, GUEST.encode()):
             scope = " (from this machine only)" if GUEST in users.loopback else ""
             logger.info("default login: guest/guest%s", scope)
@@ -386,16 +401,17 @@ class BrokerProcess:
         server = self.server
         if self._ready is None or server is None:
             return
-        is_watched = self._ready_content is not None
+        is_watched, listeners = self._ready_content is not None, self.listeners
         self._ready_content = {
             "pid": os.getpid(),
             "url": server.url,
             "native_url": server.native_url,
             "urls": server.urls,
             "native_urls": server.native_urls,
-            "mqtt": next(iter(server.mqtt_urls), None),
-            "mqtt_urls": server.mqtt_urls,
-            **self.urls,
+            **{each.service: listeners.url(each) for each in _OTHER_MESSAGING},
+            **{f"{each.service}_urls": listeners.urls(each) for each in _OTHER_MESSAGING},
+            "control": self.control_url,
+            **{each.service: listeners.url(each) for each in (MANAGEMENT, METRICS)},
             "ports": ports_of(self.broker._listeners),
             "blocked": self.broker.blocked,
         }
@@ -437,7 +453,7 @@ class BrokerProcess:
 
     def _parent_ended(self) -> None:
         if not self._stopping.is_set():
-            pid = self.values["parent-pid"]
+            pid = self.config.parent_pid
             self.stop(f"process {pid} has exited", {"parent": pid})
 
     def stop(self, reason: str, fields: Mapping[str, object], status: int = 0) -> None:
@@ -454,17 +470,14 @@ class BrokerProcess:
     def _reload(self) -> None:
         """Reload the certificates and users. On an error, log it and keep the previous ones."""
         self.listeners.reload()
-        before = [account.name for account in accounts_of(self.values)]
+        before = [account.name for account in self.config.accounts]
         try:
-            values = collect(self.given, os.environ)
-            apply_accounts(self.broker, accounts_of(values), before)
+            config = collect(self.given, os.environ)
+            apply_accounts(self.broker, config.accounts, before)
         except OptionError as error:
             logger.error("could not reload users, keeping the current ones: %s", error)  # noqa: TRY400 -- no traceback
             return
-        users = {name: values[name] for name in ("user", "users")}
-        self.values = self.values | users
-        ignored = {name: values[name] for name in ("notes", "from-rabbitmq", "replaceable-ports")}
-        configured = self._configured | users | ignored
-        if changed := [name for name in values if values[name] != configured[name]]:
+        self.config = replace(self.config, accounts=config.accounts)
+        if changed := replace(self._configured, accounts=config.accounts).differences(config):
             logger.warning("changes that need a restart are not in effect: %s", ", ".join(changed))
         logger.info("reloaded users")

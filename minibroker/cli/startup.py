@@ -4,64 +4,58 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from ..broker.broker import Broker
 from ..management.inactive import log_warnings, stored_warnings
+from ..management.to_json import VERBS
 from ..model.inactive import plugin_warnings
-from .accounts import (
-    Account,
-    accounts_of,
-    add_default_user,
-    add_other_vhosts,
-    apply_accounts,
-    log_stored_users,
-)
+from ..model.users import GUEST
+from .accounts import Account, add_other_vhosts, apply_accounts, log_stored_users
+from .config import ServeConfig
 
 DEFINITIONS_HASH = "minibroker_definitions_hash"
 """The global parameter that identifies the last import, for `--skip-unchanged-definitions`."""
 logger = logging.getLogger("minibroker.serve")
 
 
-def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
-    """Apply the collected options to a broker that has just been opened. Raises `OptionError`."""
-    users, default_user = broker.users, values["default-user"]
+def prepare(broker: Broker, config: ServeConfig) -> None:
+    """Apply the configuration to a broker that has just been opened. Raises `OptionError`."""
+    users, default_user = broker.users, config.default_user
     earlier_users = set(users.by_name)
     logged_on_opening = set(plugin_warnings(broker._model))
-    users.loopback = values["loopback-users"]
+    users.loopback = config.loopback_users
     if default_user is not None:
         users.implicit_guest, users.guest_returns = default_user.is_implicit, False
         earlier_users.discard(default_user.name)
-    users.hashing = values["password-hashing"]
-    broker._model.default_queue_type = values["default-queue-type"]
-    accounts = accounts_of(values)
+    users.hashing = config.password_hashing
+    broker._model.default_queue_type = config.default_queue_type
+    accounts = config.accounts
     is_new = not users.by_name and set(broker.vhosts) == {"/"}
     # As on RabbitMQ, configured definitions replace the default virtual host.
-    if is_new or not {"vhost", "definitions"} <= values["from-rabbitmq"]:
-        for name in values["vhost"]:
+    if is_new or {config.vhost_origin, config.definitions_origin} != {"rabbitmq"}:
+        for name in config.vhost:
             broker.add_vhost(name)
-    if values["cluster-name"] is not None:
-        broker.set_parameter("", "cluster_name", values["cluster-name"], vhost=None)
+    if config.cluster_name is not None:
+        broker.set_parameter("", "cluster_name", config.cluster_name, vhost=None)
     defined_vhosts: set[str] = set()
-    if values["definitions"] is not None:
+    if config.definitions is not None:
         defined_users, defined_vhosts = _import(
-            broker, values["definitions"], values["skip-unchanged-definitions"]
+            broker, config.definitions, config.skip_unchanged_definitions
         )
         earlier_users -= defined_users
-    if is_new and not values["test"]:
-        _delete_default_vhosts(broker, values, defined_vhosts, accounts)
+    if is_new and not config.test:
+        _delete_default_vhosts(broker, config, defined_vhosts)
     # Apply the limits even if none are set: the data directory holds those of the previous run.
     limits = broker._model.limits
-    queues, connections = values["max-queues"], values["max-connections"]
+    queues, connections = config.max_queues, config.max_connections
     if (queues, connections) != (limits.queues, limits.connections):
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
-    add_default_user(broker, values)
+    _add_default_user(broker, config)
     if is_new and default_user is not None:
         add_other_vhosts(broker, default_user)
     apply_accounts(broker, accounts)
-    log_stored_users(broker, accounts, earlier_users, values["data"])
+    log_stored_users(broker, accounts, earlier_users, config.data)
     log_warnings(each for each in stored_warnings(broker) if each not in logged_on_opening)
     if not users.by_name and not users.implicit_guest:
         logger.warning(
@@ -70,16 +64,34 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         )
 
 
-def _delete_default_vhosts(
-    broker: Broker, values: Mapping[str, Any], defined: set[str], accounts: list[Account]
-) -> None:
+def _add_default_user(broker: Broker, config: ServeConfig) -> None:
+    """Create the default user, unless the broker has users or definitions are configured."""
+    user = config.default_user
+    if user is None or user.is_implicit:
+        return
+    if broker.users.by_name or (config.definitions is not None and not user.despite_definitions):
+        reason = "the broker has users" if config.definitions is None else "of the definitions"
+        logger.info("the default user %r is not created or changed, because %s", user.name, reason)
+        return
+    vhosts = {user.vhost}
+    if user.permissions is None:
+        # A test broker derives the permissions in new virtual hosts from those in `/`.
+        vhosts |= {*config.vhost, *(["/"] if config.test else [])}
+    patterns = user.permissions or dict.fromkeys(VERBS, ".*")
+    permissions = dict.fromkeys(sorted(vhosts & broker.vhosts.keys()), patterns)
+    apply_accounts(broker, [Account(user.name, user.password, user.tags, permissions)])
+    if user.password == GUEST and user.name != GUEST:
+        logger.warning("the default user %r has the default password; set default_pass", user.name)
+
+
+def _delete_default_vhosts(broker: Broker, config: ServeConfig, defined: set[str]) -> None:
     """Delete the default virtual hosts that RabbitMQ would not create, unless they are in use."""
-    has_default = "vhost" in values["from-rabbitmq"]
-    if "definitions" in values["from-rabbitmq"] and defined:
-        unwanted = {"/", *values["vhost"]} if has_default else {"/"} - set(values["vhost"])
+    has_default = config.vhost_origin == "rabbitmq"
+    if config.definitions_origin == "rabbitmq" and defined:
+        unwanted = {"/", *config.vhost} if has_default else {"/"} - set(config.vhost)
     else:
-        unwanted = {"/"} - set(values["vhost"]) if has_default else set()
-    permitted = {vhost for account in accounts for vhost in account.permissions or ()}
+        unwanted = {"/"} - set(config.vhost) if has_default else set()
+    permitted = {vhost for account in config.accounts for vhost in account.permissions or ()}
     permitted.update(*(user.permissions for user in broker.users.by_name.values()))
     for name in sorted(unwanted - defined - permitted):
         vhost = broker.vhosts[name]

@@ -25,7 +25,6 @@ from ..wire.amqp.frames import Piece
 from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
 from ..wire.native import MAGIC
 from .accepting import Acceptor, PendingLogins, new_accept_outage
-from .amqp import AMQPConnection
 from .channels import MethodConnection
 from .directory_output import DirectoryOutput
 from .event_log import log_event
@@ -33,6 +32,7 @@ from .native import NativeConnection
 from .pacing import Pacer
 from .port_reservations import PortReservations
 from .protocol import GREETING, ServerConnection
+from .protocols import AMQP, MQTT, PROTOCOLS, ListenerProtocol
 from .sasl import Peer
 from .served_broker import ServedBroker
 from .settings import ServerSettings
@@ -49,7 +49,6 @@ from .sockets import (
 
 if TYPE_CHECKING:
     from .amqp1 import AMQP1Connection
-    from .mqtt import MQTTConnection
 
 READ_SIZE = 128 << 10
 """Maximum bytes per read. Publishing this much takes a few milliseconds."""
@@ -65,13 +64,7 @@ def _load_amqp1() -> type[AMQP1Connection]:
     return AMQP1Connection
 
 
-def _load_mqtt() -> type[MQTTConnection]:
-    from .mqtt import MQTTConnection  # noqa: PLC0415 -- a shared directory starts without it
-
-    return MQTTConnection
-
-
-PROTOCOLS: dict[bytes, Callable[[], type[AMQP1Connection | NativeConnection]]] = {
+BY_HEADER: dict[bytes, Callable[[], type[AMQP1Connection | NativeConnection]]] = {
     AMQP1_HEADER: _load_amqp1,
     SASL_HEADER: _load_amqp1,
     MAGIC[:-1]: lambda: NativeConnection,
@@ -130,11 +123,12 @@ class Server:
         self.broker = broker
         self._pacer = Pacer() if own_loop else None
         self.settings = settings or ServerSettings()
-        self.urls: list[str] = []
+        self._urls: dict[ListenerProtocol, list[str]] = {each: [] for each in PROTOCOLS}
+        self.urls: list[str] = self._urls[AMQP]
         """The AMQP URLs of all listening addresses, in the order in which they were added."""
         self.native_urls: list[str] = []
         """The native protocol URLs of all listening addresses, in the same order as `urls`."""
-        self.mqtt_urls: list[str] = []
+        self.mqtt_urls: list[str] = self._urls[MQTT]
         """The URLs of the MQTT listeners; empty if there are none."""
         self.loop = asyncio.get_running_loop()
         self.connections: set[_Socket] = set()
@@ -144,7 +138,9 @@ class Server:
         self._servers: list[Accepting] = []
         self._accept_outage = new_accept_outage(self.loop.time)
         self._pending_logins = PendingLogins(self.loop.time)
-        self._endpoints: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
+        self._endpoints: list[
+            tuple[Any, socket.AddressFamily, ssl.SSLContext | None, ListenerProtocol]
+        ] = []
         self._reserved_ports = PortReservations()
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
@@ -185,8 +181,7 @@ class Server:
             OSError: An address cannot be bound. The server then listens on none of the host's
                 addresses.
         """
-        for sock in listen_on_host(host, port):
-            await self._serve(sock, tls)
+        await self._listen(AMQP, host, port, tls)
 
     async def listen_mqtt(
         self, host: str = "localhost", port: int = 1883, *, tls: ssl.SSLContext | None = None
@@ -202,8 +197,7 @@ class Server:
         Raises:
             OSError: An address cannot be bound.
         """
-        for sock in listen_on_host(host, port):
-            await self._serve(sock, tls, mqtt=True)
+        await self._listen(MQTT, host, port, tls)
 
     async def listen_unix(self, path: str) -> None:
         """Listen for AMQP and native protocol clients on a Unix socket.
@@ -214,27 +208,36 @@ class Server:
         Raises:
             OSError: The path cannot be bound, for example because another server listens on it.
         """
-        await self._serve(listen_on_unix_socket(path), None)
+        await self._serve(listen_on_unix_socket(path), None, AMQP)
+
+    async def _listen(
+        self, protocol: ListenerProtocol, host: str, port: int, tls: ssl.SSLContext | None
+    ) -> None:
+        for sock in listen_on_host(host, port):
+            await self._serve(sock, tls, protocol)
 
     async def _serve(
-        self, sock: socket.socket, tls: ssl.SSLContext | None, mqtt: bool = False
+        self, sock: socket.socket, tls: ssl.SSLContext | None, protocol: ListenerProtocol
     ) -> None:
         # Import now: a later import would stall clients, and fails without free file descriptors.
-        (_load_mqtt if mqtt else _load_amqp1)()
+        assert protocol.connection is not None
+        protocol.connection()
+        if protocol is AMQP:
+            _load_amqp1()
         import_module("hmac")  # For `verify_password`.
-        await self._accept(sock, tls, mqtt)
-        self._endpoints.append((sock.getsockname(), sock.family, tls, mqtt))
-        listener = Listener.of(sock, "mqtt" if mqtt else "amqp", tls)
+        await self._accept(sock, tls, protocol)
+        self._endpoints.append((sock.getsockname(), sock.family, tls, protocol))
+        listener = Listener.of(sock, protocol.name, tls)
         self._listeners.append(listener)
         self.broker._listeners.append(listener)
-        if mqtt:
-            self.mqtt_urls.append(url_of(sock, tls is not None, "mqtt"))
-            return
-        self.urls.append(url_of(sock, tls is not None))
-        self.native_urls.append(url_of(sock, tls is not None, "minibroker"))
+        self._urls[protocol].append(url_of(sock, tls is not None, protocol.name))
+        if protocol is AMQP:
+            self.native_urls.append(url_of(sock, tls is not None, "minibroker"))
 
-    async def _accept(self, sock: socket.socket, tls: ssl.SSLContext | None, mqtt: bool) -> None:
-        connect = partial(self._new_socket, mqtt)
+    async def _accept(
+        self, sock: socket.socket, tls: ssl.SSLContext | None, protocol: ListenerProtocol
+    ) -> None:
+        connect = partial(self._new_socket, protocol)
         timeout = self.settings.handshake_timeout if tls is not None else None
         server: Acceptor | asyncio.Server
         try:
@@ -253,9 +256,9 @@ class Server:
             )
         self._servers.append(server)
 
-    def _new_socket(self, mqtt: bool, via_directory: bool = False) -> _Socket:
+    def _new_socket(self, protocol: ListenerProtocol, via_directory: bool = False) -> _Socket:
         sock = self.broker._new_socket(self) or _Socket(self)
-        sock.is_mqtt, sock.via_directory = mqtt, via_directory
+        sock.port_protocol, sock.via_directory = protocol, via_directory
         return sock
 
     def _add_acceptor(self, acceptor: Accepting) -> None:
@@ -264,7 +267,7 @@ class Server:
 
     async def _serve_directory_client(self, sock: socket.socket) -> None:
         """Serve a client that has proved its write access to the broker's data directory."""
-        await self.loop.connect_accepted_socket(partial(self._new_socket, False, True), sock)
+        await self.loop.connect_accepted_socket(partial(self._new_socket, AMQP, True), sock)
 
     def _abort_all(self) -> None:
         """Stop listening and abort all connections without notice.
@@ -283,8 +286,8 @@ class Server:
     async def _listen_again(self) -> None:
         """Listen on the previous addresses again after `_abort_all`. Raises `OSError`."""
         self._reserved_ports.close()
-        for address, family, tls, mqtt in [] if self._servers else self._endpoints:
-            await self._accept(listen_at(address, family), tls, mqtt)
+        for address, family, tls, protocol in [] if self._servers else self._endpoints:
+            await self._accept(listen_at(address, family), tls, protocol)
 
     # -- Event-loop iterations
 
@@ -453,8 +456,8 @@ class _Socket(asyncio.BufferedProtocol):
     def __init__(self, server: Server) -> None:
         self.server = server
         self.dirty = False
-        self.is_mqtt = False
-        """Whether the client connected to an MQTT listener."""
+        self.port_protocol = AMQP
+        """The protocol of the listener to which the client connected."""
         self.via_directory = False
         """Whether the client connected through the shared data directory.
 
@@ -502,8 +505,9 @@ class _Socket(asyncio.BufferedProtocol):
             transport.get_extra_info("cipher"),
             via_directory=self.via_directory,
         )
-        self._first_bytes = None if self.is_mqtt else b""
-        protocol = _load_mqtt() if self.is_mqtt else AMQPConnection
+        self._first_bytes = b"" if self.port_protocol is AMQP else None
+        assert self.port_protocol.connection is not None
+        protocol = self.port_protocol.connection()
         with server.broker._model.lock:  # the constructor sets a timer
             self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
@@ -563,10 +567,10 @@ class _Socket(asyncio.BufferedProtocol):
     def _detect_protocol(self, first: bytes) -> bytes:
         """Select the protocol from the first bytes; return them, or `b""` if still ambiguous."""
         self._first_bytes = first
-        if any(len(first) < len(each) and each.startswith(first) for each in PROTOCOLS):
+        if any(len(first) < len(each) and each.startswith(first) for each in BY_HEADER):
             return b""
         self._first_bytes = None
-        for begins, load in PROTOCOLS.items():
+        for begins, load in BY_HEADER.items():
             if first.startswith(begins) and self.protocol.state is GREETING:
                 server, default, protocol = self.server, self.protocol, load()
                 with default.lock:

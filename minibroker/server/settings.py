@@ -6,16 +6,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, fields, replace
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from ..common.file_urls import data_directory
-from ..common.text_values import BOOLEANS, parse_size
+from ..common.text_values import BOOLEANS, parse_size, split_commas
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
-from ..model.profile import DEFAULT, PROFILES, Profile, get_profile, profile_for_version
+from ..model.profile import DEFAULT, PROFILES, profile_for_version
 from ..model.users import GUEST
 from .certificates import NAME_SOURCE
 
@@ -290,6 +290,10 @@ def _names(text: str) -> frozenset[str]:
     return frozenset() if names == ["none"] else frozenset(map(parse_name, names))
 
 
+def _origins(text: str) -> tuple[str, ...]:
+    return tuple(split_commas(text))
+
+
 def _pid(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,30}", text) or not 0 < int(text) < 1 << 31:
         raise ValueError(INVALID_PID)
@@ -315,11 +319,12 @@ def _address_or_none(text: str) -> tuple[str, int] | Literal[False]:
     return text != "none" and _address(text)
 
 
-def _port_pair(text: str) -> tuple[int, int]:
-    outer, colon, inner = text.partition(":")
+def _port_mapping(text: str) -> tuple[str | None, int, int]:
+    outer, colon, inner = text.rpartition(":")
     if not colon:
-        raise ValueError("expected PORT:CONFIGURED_PORT, such as 5673:5671")
-    return _PORT(outer), _PORT(inner)
+        raise ValueError("expected [HOST:]PORT:CONFIGURED_PORT, such as 5673:5671")
+    host, port = _address(outer) if ":" in outer else (None, _PORT(outer))
+    return host, port, _PORT(inner)
 
 
 def _loopback(text: str) -> tuple[str, int]:
@@ -338,8 +343,11 @@ OPTIONS = (
            '"*" means all interfaces', "localhost"),
     Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for each port of a "
            "RabbitMQ configuration that is in use", 5672),
-    Option("map-port", _port_pair, "PORT:CONFIGURED", "listen on PORT instead of a default or "
-           "configured port, like a container's port mapping; repeatable", repeatable=True),
+    Option("map-port", _port_mapping, "[HOST:]PORT:CONFIGURED", "listen on PORT instead of a "
+           "default or configured port, like a container's port mapping; repeatable",
+           repeatable=True),
+    Option("map-host", _non_empty, "HOST", "listen on HOST instead of the addresses in a RabbitMQ "
+           "configuration; a free port replaces one that is in use, unless it is mapped"),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
            "repeatable; uses TLS if --tls-cert is given", repeatable=True),
@@ -372,6 +380,10 @@ OPTIONS = (
            "10000"),
     Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP "
            "API, such as /rabbitmq"),
+    Option("cors-origins", _origins, "ORIGINS", "comma-separated web origins whose pages may call "
+           'the HTTP API, such as http://localhost:4200, or "*" for all'),
+    Option("cors-max-age", _number(0, 1 << 31), "S", "seconds for which a browser may cache that "
+           "permission", _DEFAULTS.cors_max_age),
     Option("history", _number(0, 10_000_000), "COUNT", "number of recent messages to keep in "
            "memory for the web UI and `minibroker tail`, or 0 for none; by default 10000 if the "
            "web UI is enabled"),
@@ -466,19 +478,3 @@ LISTEN = (
 """The keys of a `[[listen]]` table, which adds a listener."""
 USER = ("name", "password", "tags", "permissions")
 """The keys of a `[[users]]` table."""
-
-
-def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
-    found = {option.key: values[option.name] for option in OPTIONS if option.key in keys}
-    return {key: value for key, value in found.items() if value is not None}
-
-
-def profile_of(values: Mapping[str, Any]) -> Profile:
-    """Return the profile selected by the option values, with their overrides applied."""
-    changes = {**values.get("profile-changes", {}), **_given(values, PROFILE_SETTINGS)}
-    return replace(get_profile(values["profile"]), **changes)
-
-
-def server_settings_of(values: Mapping[str, Any]) -> ServerSettings:
-    """Build `ServerSettings` from the option values that have the same names as its fields."""
-    return ServerSettings(**_given(values, [each.name for each in fields(ServerSettings)]))

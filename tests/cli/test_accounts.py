@@ -27,7 +27,7 @@ def patterns(broker: Broker, name: str) -> dict[str, tuple[str, str, str]]:
 
 
 def test_a_command_line_user_has_full_access(broker: Broker) -> None:
-    apply_accounts(broker, accounts_of({"user": [("ann", "secret")]}))
+    apply_accounts(broker, accounts_of([], [("ann", "secret")]))
     assert broker.users.verify("ann", b"secret")
     assert broker.users.get("ann").tags == {"administrator"}
     assert patterns(broker, "ann") == {"/": (".*",) * 3, "mine": (".*",) * 3}
@@ -40,7 +40,7 @@ def test_a_configured_user_gets_its_tags_and_permissions(broker: Broker) -> None
         "tags": ["impersonator"],
         "permissions": {"mine": {"read": "^jobs"}},
     }
-    apply_accounts(broker, accounts_of({"users": [table]}))
+    apply_accounts(broker, accounts_of([table]))
     assert broker.users.may_impersonate("bob")
     assert patterns(broker, "bob") == {"mine": ("", "", "^jobs")}
 
@@ -65,13 +65,13 @@ def test_a_password_removed_from_the_file_stops_working(broker: Broker) -> None:
 
 def test_a_command_line_user_overrides_one_in_the_file() -> None:
     table = {"name": "ann", "password": "file", "tags": []}
-    (account,) = accounts_of({"user": [("ann", "line")], "users": [table]})
+    (account,) = accounts_of([table], [("ann", "line")])
     assert (account.password, account.tags) == ("line", ["administrator"])
 
 
 def test_duplicate_user_names_are_rejected() -> None:
     with pytest.raises(OptionError, match=r"\[\[users\]\] ann: this user is defined twice"):
-        accounts_of({"users": [{"name": "ann"}, {"name": "ann"}]})
+        accounts_of([{"name": "ann"}, {"name": "ann"}])
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_duplicate_user_names_are_rejected() -> None:
 )
 def test_an_invalid_user_table_is_reported(table: dict[str, Any], expected: str) -> None:
     with pytest.raises(OptionError, match=r"\[\[users\]\]") as caught:
-        accounts_of({"users": [table]})
+        accounts_of([table])
     assert expected in str(caught.value)
 
 

@@ -8,8 +8,14 @@ from minibroker import Broker
 from minibroker.cli.options import collect
 from minibroker.cli.startup import prepare
 
+from .configs import settings_of
+
 
 def read(given=None, **variables):
+    return settings_of(configure(given, **variables))
+
+
+def configure(given=None, **variables):
     environment = {f"RABBITMQ_{name}": str(value) for name, value in variables.items()}
     return collect({"bitnami": "yes"} if given is None else given, environment)
 
@@ -50,19 +56,18 @@ def test_a_variable_that_no_client_reads_identifies_the_image():
 @pytest.mark.parametrize(
     ("variables", "expected"),
     [
-        ({"NODE_PORT_NUMBER": 5673}, {"host": "localhost", "port": 5673}),
-        ({"MANAGER_PORT_NUMBER": 7, "MANAGEMENT_BIND_IP": "::1"}, {"management": ("::1", 7)}),
+        ({"NODE_PORT_NUMBER": 5673}, {"amqp": [("localhost", 5673)]}),
+        ({"MANAGER_PORT_NUMBER": 7, "MANAGEMENT_BIND_IP": "::1"}, {"http": [("::1", 7)]}),
         ({"MANAGEMENT_ALLOW_WEB_ACCESS": "True"}, {"loopback-users": {"guest"}}),
         ({"VM_MEMORY_HIGH_WATERMARK": "0.5"}, {"memory-limit": "50%"}),
         ({"VM_MEMORY_HIGH_WATERMARK": "40%"}, {"memory-limit": "40%"}),
         ({"VM_MEMORY_HIGH_WATERMARK": "1GiB"}, {"memory-limit": 1 << 30}),
         ({"DISK_FREE_ABSOLUTE_LIMIT": "1GB"}, {"disk-free-limit": 10**9}),
-        ({"PLUGINS": "rabbitmq_mqtt;x"}, {"mqtt": [("localhost", 1883)], "management": False}),
+        ({"PLUGINS": "rabbitmq_mqtt;x"}, {"mqtt": [("localhost", 1883)], "http": []}),
         ({"LOAD_DEFINITIONS": "yes"}, {"definitions": "/app/load_definition.json"}),
         ({"SSL_CERT_FILE": "s.pem", "SSL_CACERTFILE": "ca.pem"},
-         {"listen": [{"host": "*", "port": 5671, "tls-cert": "s.pem"}],
-          "management-tls": {"host": "*", "port": 15671, "tls-cert": "s.pem", "tls-ca": "ca.pem",
-                             "tls-verify": "required"}}),
+         {"amqp/ssl": [("*", 5671, {"cert": "s.pem"})],
+          "https": [("*", 15671, {"cert": "s.pem", "ca": "ca.pem"})]}),
         ({"ENABLE_LDAP": "yes", "UPDATE_PASSWORD": "no"},
          {"notes": ["RABBITMQ_ENABLE_LDAP in the environment is not supported and has no effect"]}),
     ],
@@ -88,7 +93,7 @@ def test_custom_conf_adds_to_the_variables_and_rabbitmq_conf_replaces_them(tmp_p
 def test_the_user_can_use_each_listed_virtual_host(tmp_path, loads_definitions):
     (file := tmp_path / "definitions.json").write_text('{"vhosts": [{"name": "/"}]}')
     with Broker() as broker:
-        values = read(VHOSTS="/a b", LOAD_DEFINITIONS=loads_definitions, DEFINITIONS_FILE=file)
-        prepare(broker, values)
+        config = configure(VHOSTS="/a b", LOAD_DEFINITIONS=loads_definitions, DEFINITIONS_FILE=file)
+        prepare(broker, config)
         assert broker.users.verify("user", b"bitnami")
         assert broker.users.get("user").permissions.keys() == {"/", "/a", "b"}

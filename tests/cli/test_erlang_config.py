@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.cli.options import OptionError, collect
+from minibroker.cli.options import OptionError
 from minibroker.cli.rabbitmq_conf.terms import parse_file, parse_term
+
+from .configs import collect_settings
 
 ARGUMENTS = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS"
 TLS = '{ssl_listeners, [5671]}, {ssl_options, [{certfile, "c"}, %s]}'
@@ -17,7 +19,7 @@ def read(tmp_path):
         for name, content in files.items():
             (tmp_path / name).parent.mkdir(exist_ok=True)
             (tmp_path / name).write_text(content, encoding="utf-8")
-        return collect({"config": str(tmp_path / config), **given}, environment or {})
+        return collect_settings({"config": str(tmp_path / config), **given}, environment or {})
 
     return collected
 
@@ -94,6 +96,9 @@ def test_an_invalid_file_is_reported_without_its_content(read, text, error):
          "management.tcp.port = 1|management.load_definitions = d"),
         ("rabbitmq_management", '{ssl_config, [{port, 1}, {ssl_opts, [{certfile, "c"}]}]}',
          "management.ssl.port = 1|management.ssl.certfile = c"),
+        ("rabbitmq_management", '{cors_allow_origins, ["*"]}, {cors_max_age, 5}',
+         "management.cors.allow_origins.1 = *|management.cors.max_age = 5"),
+        ("rabbitmq_management", "{cors_allow_origins, []}, {cors_max_age, undefined}", ""),
         ("rabbitmq_mqtt", '{tcp_listeners, [1]}, {exchange, <<"e">>}, {allow_anonymous, false}',
          "mqtt.listeners.tcp.1 = 1|mqtt.exchange = e|mqtt.allow_anonymous = false"),
         ("rabbitmq_prometheus", "{tcp_config, []}, {return_per_object_metrics, true}",
@@ -155,7 +160,7 @@ def test_a_setting_replaces_all_of_its_keys(read):
     conf = "listeners.tcp.a = 1\nlisteners.tcp.b = 2\nloopback_users.guest = false"
     terms = advanced('{tcp_listeners, [3]}, {loopback_users, [<<"guest">>]}')
     values = read({"rabbitmq.conf": conf, **terms})
-    assert (values["port"], values["listen"], values["loopback-users"]) == (3, [], {"guest"})
+    assert (values["amqp"], values["loopback-users"]) == ([("*", 3)], {"guest"})
 
 
 def test_the_classic_file_replaces_the_other_two_but_not_conf_d(read, tmp_path):
@@ -181,7 +186,7 @@ def test_the_encoding_and_line_endings_make_no_difference(read, tmp_path, encodi
 
 
 def test_arguments_apply_without_files_and_from_the_environment_file(read):
-    values = collect({}, {ARGUMENTS: '-rabbitmq_management load_definitions "d"'})
+    values = collect_settings({}, {ARGUMENTS: '-rabbitmq_management load_definitions "d"'})
     assert (values["definitions"], values["default-user"].is_implicit) == ("d", False)
     script = 'SERVER_ADDITIONAL_ERL_ARGS="-pa x\n  -rabbit \\\n load_definitions \\"d\\""\n'
     assert read({"rabbitmq-env.conf": script})["definitions"] == "d"
@@ -190,11 +195,11 @@ def test_arguments_apply_without_files_and_from_the_environment_file(read):
 @pytest.mark.parametrize("arguments", ["-rabbit load_definitions /d", "-rabbit a [b, c]"])
 def test_invalid_arguments_are_reported(arguments):
     with pytest.raises(OptionError, match=f"{ARGUMENTS}: -rabbit: expected"):
-        collect({}, {ARGUMENTS: arguments})
+        collect_settings({}, {ARGUMENTS: arguments})
 
 
 def test_a_variable_that_names_a_file_is_reported_without_a_directory():
-    (note,) = collect({}, {"RABBITMQ_CONFIG_FILE": "a"})["notes"]
+    (note,) = collect_settings({}, {"RABBITMQ_CONFIG_FILE": "a"})["notes"]
     assert note.startswith("RABBITMQ_CONFIG_FILE has no effect")
 
 
@@ -231,5 +236,5 @@ def test_variables_can_name_files_in_the_container(read):
         "RABBITMQ_ENABLED_PLUGINS_FILE": "/missing/plugins",
     }
     values = read(files, environment)
-    found = [values[name] for name in ("heartbeat", "channel-max", "frame-max", "management")]
-    assert found == [1, 2, 10003, False]
+    found = [values[name] for name in ("heartbeat", "channel-max", "frame-max", "http")]
+    assert found == [1, 2, 10003, []]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import socket
@@ -13,14 +14,16 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from minibroker.cli.listeners import Listeners, open_http
+from minibroker.cli.listeners import Listeners
 from minibroker.cli.options import OptionError, collect
+from minibroker.server.protocols import MANAGEMENT
 from minibroker.wire.amqp import spec
 
 from ..support.platforms import requires
 from ..support.raw_client import RawClient, close_code
 from ..support.servers.serve import ServeProcess
 from ..support.waiting import TIMEOUT
+from .configs import collect_settings
 from .failed_start import startup_error
 
 if TYPE_CHECKING:
@@ -33,38 +36,31 @@ else:
     serialization = pytest.importorskip("cryptography.hazmat.primitives.serialization")
 
 
-def addresses(**values: Any) -> list[tuple[str | None, int | None, str | None, str | None]]:
-    listeners = Listeners({**collect({}, {}), **values})
-    return [
-        (each["host"], each["port"], each["unix"], each["tls-cert"]) for each in listeners.configs
-    ]
+def addresses(tmp_path: Path, tables: str, **given: str) -> list[Any]:
+    (tmp_path / "broker.toml").write_text(tables)
+    values = collect_settings({"config": str(tmp_path / "broker.toml"), **given}, {})
+    return values["amqp"] + values["amqp/ssl"]
 
 
-def test_all_listeners_open_and_a_unix_socket_has_no_tls() -> None:
-    default = ("localhost", 5672, None, None)
-    assert addresses() == [default]
-    assert addresses(unix="u", **{"tls-cert": "c"}) == [
-        ("localhost", 5672, None, "c"),
-        ("localhost", 5672, "u", None),
-    ]
-    assert addresses(listen=[{"host": "*", "port": 1}, {"unix": "v"}]) == [
-        default,
-        ("*", 1, None, None),
-        ("localhost", 5672, "v", None),
-    ]
+def test_all_listeners_open_and_a_unix_socket_has_no_tls(tmp_path: Path) -> None:
+    secure = "localhost", 5672, {"cert": "c"}
+    assert addresses(tmp_path, "", unix="u", tls_cert="c") == ["u", secure]
+    tables = "[[listen]]\nhost = '*'\nport = 1\n[[listen]]\nunix = 'v'"
+    assert addresses(tmp_path, tables) == [("localhost", 5672), ("*", 1), "v"]
 
 
 @pytest.mark.parametrize(
     ("table", "expected"),
     [
-        ({"host": "*"}, "either port or unix is required"),
-        ({}, "either port or unix is required"),
-        ({"unix": "u", "tls-cert": "c"}, "unix cannot be combined with other keys"),
+        ("host = '*'", "either port or unix is required"),
+        ("", "either port or unix is required"),
+        ("unix = 'u'\ntls-cert = 'c'", "unix cannot be combined with other keys"),
+        ("port = 1\ntls-ca = 'c'", "--tls-ca requires --tls-cert"),
     ],
 )
-def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], expected: str) -> None:
+def test_an_invalid_listen_table_is_rejected(tmp_path: Path, table: str, expected: str) -> None:
     with pytest.raises(OptionError, match=expected):
-        addresses(listen=[table])
+        addresses(tmp_path, f"[[listen]]\n{table}")
 
 
 @pytest.mark.integration
@@ -272,6 +268,6 @@ def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
 )
 def test_tls_warns_about_an_exposed_http_port(monkeypatch, caplog, host, certificate, warns):
     monkeypatch.setattr("minibroker.cli.listeners.serve", Mock())
-    values = {**collect({}, {}), "host": host, "tls-cert": certificate, "metrics": False}
-    open_http(Mock(), values, None)
+    config = collect({"host": host, "tls_cert": certificate}, {})
+    asyncio.run(Listeners(Mock(), Mock()).open(config, MANAGEMENT))
     assert ("unencrypted HTTP" in caplog.text) == warns

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from minibroker.cli.options import OPTIONS, OptionError, collect, unknown_variable_warnings
 
 from ..support.platforms import set_home
+from .configs import collect_settings
 
 
 def collected(
@@ -22,13 +24,17 @@ def collected(
     if file is not None:
         (file / "broker.toml").write_text(content)
         given["config"] = str(file / "broker.toml")
-    return collect(given, environment or {})
+    return collect_settings(given, environment or {})
+
+
+def logins(values: dict[str, Any]) -> list[tuple[str, str]]:
+    return [(each.name, each.password) for each in values["accounts"]]
 
 
 def test_unset_options_have_their_defaults() -> None:
     values = collected()
-    assert (values["host"], values["port"], values["data"]) == ("localhost", 5672, None)
-    assert (values["user"], values["vhost"], values["listen"]) == ([], [], [])
+    assert (values["amqp"], values["data"]) == ([("localhost", 5672)], None)
+    assert (values["accounts"], values["vhost"], values["mqtt"]) == ([], [], [])
     assert (values["heartbeat"], values["fsync"]) == (60, "always")
 
 
@@ -39,19 +45,20 @@ def test_precedence_is_command_line_then_environment_then_file(
     values = collected(
         {"port": "1"}, {"MINIBROKER_PORT": "2", "MINIBROKER_HEARTBEAT": "2"}, tmp_path, content
     )
-    assert (values["port"], values["heartbeat"], values["frame-max"]) == (1, 2, 9000)
+    assert (values["amqp"][0][1], values["heartbeat"], values["frame-max"]) == (1, 2, 9000)
 
 
 def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
     file = tmp_path / "x.toml"
     file.write_text("port = 7")
-    assert collected({}, {"MINIBROKER_CONFIG": str(file)})["port"] == 7
+    assert collected({}, {"MINIBROKER_CONFIG": str(file)})["amqp"] == [("localhost", 7)]
 
 
 def test_a_repeatable_option_is_a_list_in_every_source(tmp_path: Path) -> None:
     assert collected({"vhost": ["a", "b"]})["vhost"] == ["a", "b"]
-    assert collected({}, {"MINIBROKER_USER": "ann:x,bob:y"})["user"] == [("ann", "x"), ("bob", "y")]
-    assert collected({}, {"MINIBROKER_USER": "ann:x,1,bob:y,"})["user"] == [
+    assert logins(collected({"user": ["ann:a:b"]})) == [("ann", "a:b")]
+    assert logins(collected({}, {"MINIBROKER_USER": "ann:x,bob:y"})) == [("ann", "x"), ("bob", "y")]
+    assert logins(collected({}, {"MINIBROKER_USER": "ann:x,1,bob:y,"})) == [
         ("ann", "x,1"),
         ("bob", "y,"),
     ]
@@ -61,14 +68,14 @@ def test_a_repeatable_option_is_a_list_in_every_source(tmp_path: Path) -> None:
 
 def test_spaces_around_commas_in_a_variable_are_ignored() -> None:
     values = collected({}, {"MINIBROKER_USER": "ann:x, y, bob:z", "MINIBROKER_VHOST": "a , b c,"})
-    assert (values["user"], values["vhost"]) == ([("ann", "x, y"), ("bob", "z")], ["a", "b c"])
+    assert (logins(values), values["vhost"]) == ([("ann", "x, y"), ("bob", "z")], ["a", "b c"])
 
 
 @pytest.mark.parametrize("name", ["broker.toml", "broker.conf", "broker"])
 def test_a_file_with_minibroker_keys_is_toml_whatever_its_name(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_text('data = "queues"\nmax_queues = 5\nuser = ["ann:x"]\n')
     values = collected({"config": str(tmp_path / name)})
-    assert (values["data"], values["max-queues"], values["user"]) == ("queues", 5, [("ann", "x")])
+    assert (values["data"], values["max-queues"], logins(values)) == ("queues", 5, [("ann", "x")])
 
 
 @pytest.mark.parametrize(
@@ -82,7 +89,7 @@ def test_a_file_with_minibroker_keys_is_toml_whatever_its_name(tmp_path: Path, n
         ("fsync", "interval:100", "interval:100ms"),
         ("fsync", "interval:100ms", "interval:100ms"),
         ("handshake_timeout", "2.5", 2.5),
-        ("user", ["ann:a:b"], [("ann", "a:b")]),
+        ("cors_origins", "http://a:1, *", ("http://a:1", "*")),
         ("control", "0", ("127.0.0.1", 0)),
         ("control", "localhost:80", ("127.0.0.1", 80)),
         ("control", "[::1]:80", ("::1", 80)),
@@ -173,11 +180,32 @@ def test_a_missing_or_binary_file_is_reported(tmp_path: Path) -> None:
         collect({"config": str(tmp_path / "bytes.toml")}, {})
 
 
+def test_a_compose_file_as_the_configuration_points_to_its_flag(tmp_path: Path) -> None:
+    (file := tmp_path / "docker-compose.yml").write_text("services:\n  rabbitmq: {}")
+    with pytest.raises(OptionError, match=r"use --compose .*docker-compose\.yml"):
+        collect({"config": str(file)}, {})
+
+
+def test_every_option_changes_the_configuration() -> None:
+    base = {"tls_cert": "a", "mqtt": ["1"]}
+    texts = "7", "9000", "2MB", "yes", "no", "7:5672", "a:b", "never", "3.13", "quorum", "PLAIN"
+    texts += "dns", "optional", "1.3", "asyncio", "debug", "json", "manual"
+
+    def changes(option: Any, text: str) -> bool:
+        with suppress(OptionError):
+            value = [text] if option.repeatable else text
+            return collect(base | {option.key: value}, {}) != default
+        return False
+
+    default = collect(base, {})
+    assert [each.name for each in OPTIONS if not any(changes(each, t) for t in texts)] == []
+
+
 def test_table_keys_are_parsed_like_options(tmp_path: Path) -> None:
     content = "[[listen]]\nhost = '::1'\nport = 5671\ntls_cert = 'c'\n[[users]]\nname = 'ann'"
     values = collected(file=tmp_path, content=content)
-    assert values["listen"] == [{"host": "::1", "port": 5671, "tls-cert": "c"}]
-    assert values["users"] == [{"name": "ann"}]
+    assert values["amqp/ssl"] == [("::1", 5671, {"cert": "c"})]
+    assert logins(values) == [("ann", None)]
 
 
 def test_every_option_has_a_unique_variable_and_a_help_text() -> None:
@@ -202,7 +230,9 @@ def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
     assert [tested[name] for name in names] == ["manual", ("127.0.0.1", 0), 0, 10.0**9]
     values = collected({"test": "yes", "heartbeat": "60", "clock": "system"})
     assert (values["heartbeat"], values["clock"]) == (60, "system")
-    assert all(real[name] == tested[name] for name in real if name not in {*names, "test"})
+    assert all(
+        real[name] == tested[name] for name in real if name not in {*names, "test", "settings"}
+    )
 
 
 def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
@@ -222,7 +252,7 @@ def test_a_file_saved_on_windows_is_read(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "broker.toml"
     file.write_bytes("port = 7\r\nvhost = ['gr\u00f6\u00dfe']\r\n".encode(encoding))
     values = collected({"config": str(file)})
-    assert (values["port"], values["vhost"]) == (7, ["gr\u00f6\u00dfe"])
+    assert (values["amqp"][0][1], values["vhost"]) == (7, ["gr\u00f6\u00dfe"])
 
 
 def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +260,7 @@ def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.Monkey
     (tmp_path / "broker.toml").write_text("data = '~/queues'")
     values = collected({"config": "~/broker.toml"}, {"MINIBROKER_TLS_CERT": "~/cert.pem"})
     assert values["data"] == f"{tmp_path}/queues"
-    assert values["tls-cert"] == f"{tmp_path}/cert.pem"
+    assert values["amqp/ssl"][0][2] == {"cert": f"{tmp_path}/cert.pem"}
 
 
 @pytest.mark.parametrize(
@@ -250,4 +280,4 @@ def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.Monkey
     ],
 )
 def test_a_version_or_image_tag_selects_the_closest_profile(text, profile):
-    assert collect({"profile": text}, {})["profile"] == f"rabbitmq-{profile}"
+    assert collect({"profile": text}, {}).profile.name == f"rabbitmq-{profile}"

@@ -1,4 +1,4 @@
-"""`--port 0` and `--map-port` with the ports of a RabbitMQ configuration."""
+"""`--port 0`, `--map-port` and `--map-host` with the ports of a RabbitMQ configuration."""
 
 from __future__ import annotations
 
@@ -34,12 +34,8 @@ web_mqtt.ssl.certfile = a.pem
 """
 
 
-def ports(values):
-    found = [values["port"], *(each["port"] for each in values["listen"])]
-    found += [values["mqtt"][0][1], values["mqtt-listen"][0]["port"]]
-    for name in ("management", "metrics", "web-mqtt-port"):
-        found += [values[name][1], values[f"{name.removesuffix('-port')}-tls"]["port"]]
-    return found
+def ports(config):
+    return [each.port for each in config.listeners]
 
 
 @pytest.mark.parametrize(
@@ -55,9 +51,9 @@ def ports(values):
 )  # fmt: skip
 def test_the_options_decide_about_every_configured_port(tmp_path, given, expected, warning):
     (tmp_path / "rabbitmq.conf").write_text(EVERY_PORT)
-    values = collect({"config": str(tmp_path), **given}, {})
-    assert ports(values) == list(expected)
-    assert [warning in each for each in values["notes"]] == ([True] if warning else [])
+    config = collect({"config": str(tmp_path), **given}, {})
+    assert ports(config) == list(expected)
+    assert [warning in each for each in config.notes] == ([True] if warning else [])
 
 
 PROTOCOLS = {
@@ -96,22 +92,45 @@ def test_port_0_keeps_each_configured_port_if_it_is_free(tmp_path, is_free):
 )
 def test_a_port_that_an_option_asks_for_is_never_replaced(tmp_path, given):
     (tmp_path / "rabbitmq.conf").write_text(EVERY_PORT)
-    assert 4 not in collect({"config": str(tmp_path), **given}, {})["replaceable-ports"]
+    listeners = collect({"config": str(tmp_path), **given}, {}).listeners
+    assert [each.is_replaceable for each in listeners if each.port == 4] == [False]
 
 
 def test_a_restart_keeps_both_the_replaced_ports_and_the_others(tmp_path):
     (tmp_path / "rabbitmq.conf").write_text(EVERY_PORT)
-    values = collect({"config": str(tmp_path), "port": "0"}, {})
-    previous = {"amqp": [101, 2, 103], "mqtt": [104, 5], "http": [106], "https": [7]}
-    assert ports(with_previous_ports(values, previous)) == [101, 2, 103, 104, 5, 106, *range(7, 12)]
+    config = collect({"config": str(tmp_path), "port": "0"}, {})
+    previous = {"amqp": [101, 2], "amqp/ssl": [103], "mqtt": [104], "http": [106], "https": [7]}
+    assert ports(with_previous_ports(config, previous)) == [101, 2, 103, 104, 5, 106, *range(7, 12)]
 
 
 def test_ports_in_minibrokers_own_file_are_kept(tmp_path):
     (tmp_path / "broker.toml").write_text("management = 6\n[[listen]]\nport = 2")
-    values = collect({"config": str(tmp_path / "broker.toml"), "port": "0"}, {})
-    assert (values["management"][1], values["listen"]) == (6, [{"port": 2}])
+    config = collect({"config": str(tmp_path / "broker.toml"), "port": "0"}, {})
+    assert ports(config) == [0, 2, 6, 0]
 
 
 def test_the_default_ports_can_be_mapped():
-    values = collect({"map_port": ["1:5672", "2:15672", "3:15692"]}, {})
-    assert (values["port"], values["management"][1], values["metrics"][1]) == (1, 2, 3)
+    config = collect({"map_port": ["1:5672", "2:15672", "3:15692"]}, {})
+    assert ports(config) == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("given", "hosts"),
+    [
+        ({}, {}),
+        ({"map_port": ["0.0.0.0:51:1", "[::1]:57:7", "58:8"]}, {51: "0.0.0.0", 57: "::1"}),
+        ({"management": "10.0.0.1:56", "host": "10.0.0.2"}, {1: "10.0.0.2", 56: "10.0.0.1"}),
+    ],
+)
+def test_map_host_replaces_every_address_that_no_option_names(tmp_path, given, hosts):
+    (tmp_path / "rabbitmq.conf").write_text(EVERY_PORT)
+    listeners = collect({"config": str(tmp_path), "map_host": "localhost", **given}, {}).listeners
+    assert len(listeners) == 11
+    assert {each.port: each.host for each in listeners if each.host != "localhost"} == hosts
+    assert all(each.is_replaceable == (each.port < 50) for each in listeners)
+
+
+def test_addresses_that_map_host_makes_equal_are_opened_once(tmp_path):
+    (tmp_path / "rabbitmq.conf").write_text("listeners.tcp.1 = 10.0.0.1:1\nlisteners.tcp.2 = ::1:1")
+    config = collect({"config": str(tmp_path), "map_host": "localhost", "map_port": ["2:1"]}, {})
+    assert ports(config) == [2, 10_002, 10_022]

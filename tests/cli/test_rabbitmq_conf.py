@@ -11,9 +11,10 @@ from minibroker import Broker
 from minibroker.cli.accounts import DefaultUser
 from minibroker.cli.options import OptionError, collect
 from minibroker.cli.startup import prepare
-from minibroker.server.settings import profile_of
+from minibroker.server.protocols import MANAGEMENT
 
 from ..support.platforms import set_home
+from .configs import collect_settings
 
 LOCAL = """\
 ## as the documentation has it
@@ -41,14 +42,13 @@ log.console.level = notice
 
 def read(tmp_path: Path, text: str, environment: dict[str, str] | None = None) -> dict[str, Any]:
     (tmp_path / "rabbitmq.conf").write_text(text, encoding="utf-8")
-    return collect({"config": str(tmp_path / "rabbitmq.conf")}, environment or {})
+    return collect_settings({"config": str(tmp_path / "rabbitmq.conf")}, environment or {})
 
 
 def test_common_keys_are_translated_to_settings(tmp_path: Path) -> None:
     values = read(tmp_path, LOCAL)
-    assert {name: values[name] for name in ("host", "port", "vhost", "heartbeat", "frame-max")} == {
-        "host": "*",
-        "port": 5673,
+    assert {name: values[name] for name in ("amqp", "vhost", "heartbeat", "frame-max")} == {
+        "amqp": [("*", 5673)],
         "vhost": ["shop"],
         "heartbeat": 30,
         "frame-max": 131072,
@@ -61,8 +61,8 @@ def test_common_keys_are_translated_to_settings(tmp_path: Path) -> None:
     assert values["consumer-timeout"] == 3_600_000
     assert values["default-queue-type"] == "quorum"
     assert values["definitions"] == "/etc/rabbitmq/definitions.json"
-    assert (values["management"], values["metrics"]) == (("*", 15673), ("127.0.0.1", 15692))
-    assert values["management-prefix"] == "/mq"
+    assert (values["http"], values["http/prometheus"]) == ([("*", 15673)], [("127.0.0.1", 15692)])
+    assert values["paths"][MANAGEMENT] == "/mq"
     assert values["memory-limit"] == 512 << 20
     assert values["log-level"] == "info"
     assert values["notes"] == []
@@ -121,7 +121,7 @@ def test_an_invalid_line_is_reported(tmp_path: Path, text: str, expected: str) -
 
 
 def test_a_rabbitmq_file_is_recognized_even_if_it_is_valid_toml(tmp_path: Path) -> None:
-    assert read(tmp_path, "management.tcp.port = 7")["management"] == ("*", 7)
+    assert read(tmp_path, "management.tcp.port = 7")["http"] == [("*", 7)]
     assert len(read(tmp_path, "heartbeat = 5\nnum_acceptors = 1")["notes"]) == 1
 
 
@@ -139,19 +139,10 @@ def test_a_tls_listener_can_accompany_or_replace_the_plain_one(tmp_path: Path) -
     ssl_options.verify = verify_peer
     ssl_options.fail_if_no_peer_cert = false
     """
-    location = {
-        "host": "127.0.0.1",
-        "port": 5671,
-        "tls-cert": "server.pem",
-        "tls-key": "key.pem",
-        "tls-ca": "ca.pem",
-        "tls-verify": "optional",
-    }
-    values = read(tmp_path, tls)
-    assert (values["port"], values["tls-cert"], values["listen"]) == (5672, None, [location])
-    alone = read(tmp_path, f"listeners.tcp = none\n{tls}")
-    assert {name: alone[name] for name in location} == location
-    assert alone["listen"] == []
+    options = {"cert": "server.pem", "key": "key.pem", "ca": "ca.pem", "verify": "optional"}
+    for line, plain in (("", [("localhost", 5672)]), ("listeners.tcp = none", [])):
+        values = read(tmp_path, f"{line}\n{tls}")
+        assert (values["amqp"], values["amqp/ssl"]) == (plain, [("127.0.0.1", 5671, options)])
 
 
 def test_a_directory_is_read_in_rabbitmqs_order_and_the_last_value_wins(tmp_path: Path) -> None:
@@ -161,7 +152,7 @@ def test_a_directory_is_read_in_rabbitmqs_order_and_the_last_value_wins(tmp_path
     )
     (tmp_path / "conf.d" / "20-b.conf").write_text("heartbeat = 3")
     (tmp_path / "conf.d" / "10-a.conf").write_text("heartbeat = 2")
-    values = collect({"config": str(tmp_path)}, {})
+    values = collect_settings({"config": str(tmp_path)}, {})
     assert (values["heartbeat"], values["frame-max"]) == (3, 9000)
 
 
@@ -171,7 +162,7 @@ def test_a_directory_may_start_with_a_tilde(
     set_home(monkeypatch, tmp_path)
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc" / "rabbitmq.conf").write_text("heartbeat = 1")
-    assert collect({"config": "~/etc"}, {})["heartbeat"] == 1
+    assert collect_settings({"config": "~/etc"}, {})["heartbeat"] == 1
 
 
 def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> None:
@@ -180,11 +171,11 @@ def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> Non
         "RABBITMQ_DEFAULT_PASS": "secret",
         "RABBITMQ_DEFAULT_VHOST": "orders",
     }
-    for values in (collect({}, environment), read(tmp_path, LOCAL, environment)):
+    for values in (collect_settings({}, environment), read(tmp_path, LOCAL, environment)):
         assert (values["default-user"].name, values["default-user"].password) == ("bob", "secret")
         assert values["vhost"] == ["orders"]
-    assert collect({}, {"RABBITMQ_DEFAULT_PASS": "x"})["default-user"].name == "guest"
-    assert collect({"vhost": ["own"]}, environment)["vhost"] == ["own"]
+    assert collect_settings({}, {"RABBITMQ_DEFAULT_PASS": "x"})["default-user"].name == "guest"
+    assert collect_settings({"vhost": ["own"]}, environment)["vhost"] == ["own"]
 
 
 def test_disk_free_limit_is_a_size_or_a_multiple_of_the_memory(tmp_path: Path) -> None:
@@ -250,7 +241,7 @@ def test_a_key_can_contain_an_escaped_dot(tmp_path):
 def test_the_encoding_and_line_endings_make_no_difference(tmp_path, encoding, newline):
     expected = read(tmp_path, LOCAL)
     (tmp_path / "rabbitmq.conf").write_text(LOCAL, encoding=encoding, newline=newline)
-    assert collect({"config": str(tmp_path)}, {}) == expected
+    assert collect_settings({"config": str(tmp_path)}, {}) == expected
 
 
 def doubling(first, count):
@@ -287,16 +278,40 @@ def test_the_number_of_unknown_keys_is_limited(tmp_path):
 
 def test_the_file_extension_is_case_insensitive(tmp_path):
     (tmp_path / "RABBITMQ.CONF").write_text("default_vhost = shop")
-    assert collect({"config": str(tmp_path / "RABBITMQ.CONF")}, {})["vhost"] == ["shop"]
+    assert collect_settings({"config": str(tmp_path / "RABBITMQ.CONF")}, {})["vhost"] == ["shop"]
 
 
 def test_the_channel_limit_has_the_name_of_rabbitmq_4_3(tmp_path):
     assert read(tmp_path, "max_channels_per_connection = 7")["channel-max"] == 7
 
 
+def test_the_cors_keys_become_settings(tmp_path):
+    lines = "allow_origins.1 = http://a:4200", "allow_origins.2 = *", "max_age = 5"
+    values = read(tmp_path, "\n".join(f"management.cors.{each}" for each in lines))
+    found = values["cors-origins"], values["cors-max-age"], values["notes"]
+    assert found == (("http://a:4200", "*"), 5, [])
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["rabbitmq.conf", "advanced.config", "enabled_plugins", "rabbitmq-env.conf", "conf.d/b.conf"],
+)
+def test_the_empty_directory_that_docker_leaves_for_a_missing_file_is_skipped(tmp_path, name):
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d" / "a.conf").write_text("heartbeat = 7")
+    (tmp_path / name).mkdir()
+    values = collect_settings({"config": str(tmp_path)}, {})
+    assert (values["heartbeat"], len(values["http"])) == (7, 1)
+    assert ["is an empty directory" in each for each in values["notes"]] == [True]
+    (tmp_path / name / "content").touch()
+    with pytest.raises(OptionError, match="cannot be read"):
+        collect({"config": str(tmp_path)}, {})
+
+
 def test_the_cluster_name_becomes_the_global_parameter(tmp_path):
+    (tmp_path / "rabbitmq.conf").write_text("cluster_name = shop")
     with Broker() as broker:
-        prepare(broker, read(tmp_path, "cluster_name = shop"))
+        prepare(broker, collect({"config": str(tmp_path)}, {}))
         assert broker.parameters("", vhost=None)["", "cluster_name"] == "shop"
 
 
@@ -312,7 +327,7 @@ def test_deprecated_features_can_be_permitted_and_denied(tmp_path, profile, valu
         term = "[{rabbit, [{permit_deprecated_features, #{" + pairs + "}}]}]."
         (tmp_path / "advanced.config").write_text(term)
     values = read(tmp_path, text, {"MINIBROKER_PROFILE": profile})
-    found = profile_of(values)
+    found = values["profile"]
     permitted = (
         found.transient_nonexclusive_queues,
         found.global_qos,
@@ -333,6 +348,6 @@ def test_deprecated_features_can_be_permitted_and_denied(tmp_path, profile, valu
 def test_a_variable_that_names_no_file_causes_a_warning(tmp_path, variable, name):
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "conf.d" / "a.conf").write_text("heartbeat = 7")
-    values = collect({"config": str(tmp_path)}, {variable: name})
+    values = collect_settings({"config": str(tmp_path)}, {variable: name})
     assert values["heartbeat"] == 7
     assert values["notes"] == [f"{variable} has no effect, because {name} does not exist"]

@@ -12,6 +12,7 @@ from minibroker.server.amqp1.amqp1_connection import MAX_SESSIONS
 from minibroker.server.amqp1.session import MAX_LINKS
 
 from ..support.platforms import requires
+from .configs import collect_settings
 
 TLS = "listeners.tcp = none\nlisteners.ssl.default = 5671\nssl_options.certfile = server.pem\n"
 VERIFIED = TLS + "ssl_options.verify = verify_peer\nssl_options.cacertfile = ca.pem\n"
@@ -59,7 +60,7 @@ def read(tmp_path):
     def collected(text="", environment=None, files=None, **given):
         for name, content in {"rabbitmq.conf": text, **(files or {})}.items():
             (tmp_path / name).write_text(content)
-        return collect({"config": str(tmp_path), **given}, environment or {})
+        return collect_settings({"config": str(tmp_path), **given}, environment or {})
 
     return collected
 
@@ -68,9 +69,13 @@ def ciphers(*names):
     return "".join(f"ssl_options.ciphers.{n} = {name}\n" for n, name in enumerate(names))
 
 
+def secure(**options):
+    return {"amqp/ssl": [("*", 5671, {"cert": "server.pem", **options})]}
+
+
 def test_an_ordinary_configuration_starts(read):
     values = read(ORDINARY)
-    assert values["web-mqtt"] is None
+    assert values["web-mqtt"] is True
     assert not [note for note in values["notes"] if "unknown" in note]
 
 
@@ -89,36 +94,35 @@ def test_an_ordinary_configuration_starts(read):
         ("connection_max = 100\nranch_connection_max = 99", {"max-connections": 99}),
         ("cluster_queue_limit = 5", {"max-queues": 5}),
         ("handshake_timeout = 2500", {"handshake-timeout": 2.5}),
-        ("management.listener.ip = 127.0.0.1", {"management": ("127.0.0.1", 15672)}),
-        ("prometheus.tcp.listener = none", {"metrics": False}),
-        ("prometheus.tcp.listener = 127.0.0.1:9", {"metrics": ("127.0.0.1", 9)}),
+        ("management.listener.ip = 127.0.0.1", {"http": [("127.0.0.1", 15672)]}),
+        ("prometheus.tcp.listener = none", {"http/prometheus": []}),
+        ("prometheus.tcp.listener = 127.0.0.1:9", {"http/prometheus": [("127.0.0.1", 9)]}),
         ("web_mqtt.tcp.listener = none", {"web-mqtt": False}),
         ("management.tcp.port = 15672\nweb_mqtt.tcp.ip = 127.0.0.1",
-         {"web-mqtt": False, "web-mqtt-port": ("127.0.0.1", 15675)}),
-        ("web_mqtt.ssl.certfile = a\nweb_mqtt.ssl.crl_check = true", {"web-mqtt-tls": None}),
+         {"web-mqtt": False, "http/web-mqtt": [("127.0.0.1", 15675)]}),
+        ("web_mqtt.ssl.certfile = a\nweb_mqtt.ssl.crl_check = true", {"https/web-mqtt": []}),
         ("mqtt.exchange = sensors", {"mqtt-exchange": "sensors"}),
         ("password_hashing_module = rabbit_password_hashing_md5", {"password-hashing": "md5"}),
         (VERIFIED + "management.listener.ssl = true\nmanagement.listener.port = 7",
-         {"management": False,
-          "management-tls": {"host": "*", "port": 7, "tls-cert": "server.pem"}}),
+         {"http": [], "https": [("*", 7, {"cert": "server.pem"})]}),
         ("prometheus.ssl.certfile = a\nprometheus.ssl.versions.1 = tlsv1.3",
-         {"metrics": None,
-          "metrics-tls": {"host": "*", "port": 15691, "tls-cert": "a", "tls-versions": ("1.3",)}}),
+         {"http/prometheus": [("localhost", 15692)],
+          "https/prometheus": [("*", 15691, {"cert": "a", "versions": ("1.3",)})]}),
         ("mqtt.listeners.tcp = none\nmqtt.listeners.tcp.1 = 1883", {"mqtt": []}),
-        (TLS + "listeners.tcp.1 = 5672", {"port": 5671, "listen": []}),
-        ("listeners.ssl = none\nlisteners.ssl.1 = 5671", {"listen": []}),
+        (TLS + "listeners.tcp.1 = 5672", {"amqp": [], **secure()}),
+        ("listeners.ssl = none\nlisteners.ssl.1 = 5671", {"amqp/ssl": []}),
         (TLS + "mqtt.listeners.ssl.1 = 8883",
-         {"mqtt-listen": [{"host": "*", "port": 8883, "tls-cert": "server.pem"}]}),
-        (VERIFIED, {"tls-verify": "required", "auth-mechanisms": ("PLAIN", "AMQPLAIN", "ANONYMOUS"),
+         {"mqtt/ssl": [("*", 8883, {"cert": "server.pem"})]}),
+        (VERIFIED, {**secure(ca="ca.pem"), "auth-mechanisms": ("PLAIN", "AMQPLAIN", "ANONYMOUS"),
                     "mqtt-cert-login": False, "cert-login-from": "distinguished_name"}),
         (VERIFIED + "mqtt.ssl_cert_login = true\nssl_cert_login_from = common_name",
          {"mqtt-cert-login": True, "cert-login-from": "common_name"}),
         ("ssl_cert_login_from = subject_alt_name\nssl_cert_login_san_type = uri\n"
          "ssl_cert_login_san_index = 1", {"cert-login-from": "uri:1"}),
-        (VERIFIED + "ssl_options.depth = 1", {"tls-depth": 1}),
-        (TLS + "ssl_options.versions.1 = tlsv1.3", {"tls-versions": ("1.3",)}),
-        (TLS + ciphers("A", "B", MODERN[0]), {"tls-versions": ("1.2",), "tls-ciphers": "A:B"}),
-        (TLS + ciphers(*MODERN), {"tls-versions": ("1.3",), "tls-ciphers": None}),
+        (VERIFIED + "ssl_options.depth = 1", secure(ca="ca.pem", depth=1)),
+        (TLS + "ssl_options.versions.1 = tlsv1.3", secure(versions=("1.3",))),
+        (TLS + ciphers("A", "B", MODERN[0]), secure(versions=("1.2",), ciphers="A:B")),
+        (TLS + ciphers(*MODERN), secure(versions=("1.3",))),
     ],
 )  # fmt: skip
 def test_a_restriction_is_honoured(read, text, expected):
@@ -200,7 +204,7 @@ def test_the_fixed_limits_are_those_of_the_server():
 def test_the_tls_options_keep_certificate_logins(read):
     values = read("heartbeat = 5", tls_cert="server.pem", tls_ca="ca.pem")
     assert "EXTERNAL" in values["auth-mechanisms"]
-    assert (values["cert-login-from"], values["mqtt-cert-login"]) == ("common_name", None)
+    assert (values["cert-login-from"], values["mqtt-cert-login"]) == ("common_name", True)
 
 
 @pytest.mark.parametrize(
@@ -214,7 +218,7 @@ def test_the_tls_options_keep_certificate_logins(read):
 )
 def test_mqtt_over_websocket_bypasses_a_restriction_only_on_request(read, text):
     assert read(text)["web-mqtt"] is False
-    assert read(text + "web_mqtt.tcp.port = 15675")["web-mqtt"] is None
+    assert read(text + "web_mqtt.tcp.port = 15675")["web-mqtt"] is True
     assert read(text, web_mqtt="yes")["web-mqtt"] is True
 
 
@@ -228,9 +232,8 @@ def test_mqtt_over_websocket_bypasses_a_restriction_only_on_request(read, text):
 )
 def test_a_service_whose_plugin_is_not_enabled_is_off(read, plugins, disabled):
     values = read(files={"enabled_plugins": plugins})
-    assert {
-        name for name in ("management", "metrics", "web-mqtt") if values[name] is False
-    } == disabled
+    keys = {"management": "http", "metrics": "http/prometheus", "web-mqtt": "web-mqtt"}
+    assert {name for name, key in keys.items() if not values[key]} == disabled
 
 
 @pytest.mark.parametrize(
@@ -247,7 +250,7 @@ def test_a_service_whose_plugin_is_not_enabled_is_off(read, plugins, disabled):
 )
 def test_the_mqtt_plugin_decides_whether_mqtt_listens(read, plugins, text, given, expected):
     values = read(text, files={"enabled_plugins": f"[{plugins}]."}, **given)
-    assert (values["mqtt"], values["mqtt-listen"]) == (expected, [])
+    assert (values["mqtt"], values["mqtt/ssl"]) == (expected, [])
 
 
 def test_a_restriction_of_a_disabled_plugin_applies_if_an_option_enables_the_service(read):
@@ -268,7 +271,7 @@ def test_certificate_logins_require_their_plugin(read):
 def test_the_keys_of_a_disabled_plugin_are_reported(read):
     text = "management.load_definitions = a.json\ntrust_store.directory = b\nmanagement.ssl.port=1"
     values = read(text, files={"enabled_plugins": "[rabbitmq_auth_backend_ldap]."})
-    assert (values["definitions"], values["management-tls"]) == (None, None)
+    assert (values["definitions"], values["https"]) == (None, [])
     notes = "\n".join(values["notes"])
     assert notes.count("has no effect, because its plugin is not in") == 2
     assert "plugins not supported: rabbitmq_auth_backend_ldap" in notes
@@ -296,9 +299,9 @@ def test_a_variable_that_cannot_be_honoured_stops_the_start(read, name, value):
 def test_the_node_address_is_the_default_for_the_listener(read):
     files = {"rabbitmq-env.conf": '# a comment\nNODE_IP_ADDRESS="10.0.0.1"\nNODE_PORT=1\n'}
     values = read(files=files, environment={"RABBITMQ_NODE_PORT": "2"})
-    assert (values["host"], values["port"]) == ("10.0.0.1", 2)
-    assert read("listeners.tcp.1 = 127.0.0.1:3")["host"] == "127.0.0.1"
-    assert collect({}, {"RABBITMQ_NODE_IP_ADDRESS": "0.0.0.0"})["host"] == "localhost"
+    assert values["amqp"] == [("10.0.0.1", 2)]
+    assert read("listeners.tcp.1 = 127.0.0.1:3")["amqp"] == [("127.0.0.1", 3)]
+    assert collect({}, {"RABBITMQ_NODE_IP_ADDRESS": "0.0.0.0"}).listeners[0].host == "localhost"
 
 
 def test_variables_can_move_the_files(read, tmp_path):

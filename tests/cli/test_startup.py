@@ -217,7 +217,7 @@ def test_an_empty_password_variable_does_not_become_guest():
     with pytest.raises(OptionError, match="RABBITMQ_DEFAULT_PASS .* is empty"):
         collect({}, {"RABBITMQ_DEFAULT_USER": "app", "RABBITMQ_DEFAULT_PASS": ""})
     both_empty = {"RABBITMQ_DEFAULT_USER": "", "RABBITMQ_DEFAULT_PASS": ""}
-    assert collect({}, both_empty)["default-user"] is None
+    assert collect({}, both_empty).default_user is None
 
 
 @pytest.mark.parametrize(

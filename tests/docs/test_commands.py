@@ -89,6 +89,6 @@ def test_the_prometheus_example_targets_the_metrics_port() -> None:
 def test_the_server_configuration_example_is_valid(tmp_path: Path) -> None:
     (text,) = TOML.findall((ROOT / "docs/server/configuration.md").read_text(encoding="utf-8"))
     (tmp_path / "broker.toml").write_text(text, encoding="utf-8")
-    values = collect({"config": str(tmp_path / "broker.toml")}, {})
-    assert [user["name"] for user in values["users"]] == ["ann", "till-7"]
-    assert values["listen"][0]["port"] == 5671
+    config = collect({"config": str(tmp_path / "broker.toml")}, {})
+    assert [user.name for user in config.accounts] == ["ann", "till-7"]
+    assert 5671 in [each.port for each in config.listeners]

@@ -53,7 +53,7 @@ def test_every_key_of_the_schema_is_classified(version, tmp_path):
     for key in sorted(keys):
         file.write_text(f"{tls}{key.replace('$', '')} = true")
         try:
-            messages = collect({"config": str(file)}, {})["notes"]
+            messages = collect({"config": str(file)}, {}).notes
         except OptionError as error:
             messages = [str(error)]
         unknown += [key for message in messages if re.search("is unknown|unknown key", message)]

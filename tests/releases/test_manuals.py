@@ -91,7 +91,7 @@ def test_the_commands_and_the_server_configuration_are_valid(manual, tmp_path):
         parser.parse_args(words)  # exits on a usage error
     (configuration,) = TOML.findall(text)
     (tmp_path / "broker.toml").write_text(configuration, encoding="utf-8")
-    assert collect({"config": str(tmp_path / "broker.toml")}, {})["users"]
+    assert collect({"config": str(tmp_path / "broker.toml")}, {}).accounts
 
 
 @pytest.mark.parametrize(("release", "folder"), PROJECTS)

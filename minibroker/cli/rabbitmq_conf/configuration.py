@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from ...common.process_memory import available_memory
+from ...server.protocols import ListenerProtocol
 from ...server.settings import NO_TIMEOUT, OptionError
 from ..accounts import DefaultUser
+from ..config import ServeConfig
 from .directory import Directory
 from .syntax import Entry
 
@@ -58,11 +60,20 @@ PROFILE_FLAGS = {
 ALWAYS_PERMITTED = ("amqp_address_v1", "management_metrics_collection")
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 
-Values: TypeAlias = Mapping[str, Any]
-"""The final value of each option."""
+Table: TypeAlias = dict[str, str]
+"""The keys and values of a `[[listen]]` table."""
 
 
-def _always(_: Values) -> bool:
+class ConfiguredListener(NamedTuple):
+    """A listener for which there is no option."""
+
+    protocol: ListenerProtocol
+    table: Table | OptionError
+    """The listener's settings, or the error to raise unless an option turns its service off."""
+    location: str
+
+
+def _always(_: ServeConfig) -> bool:
     return True
 
 
@@ -71,7 +82,7 @@ class Remedy:
     """The way to start the broker despite a restriction that it cannot enforce."""
 
     advice: str = "remove the line to run without it"
-    is_needed: Callable[[Values], bool] = _always
+    is_needed: Callable[[ServeConfig], bool] = _always
     """Returns false if the restricted service is disabled, so that the restriction is moot."""
 
 
@@ -93,16 +104,15 @@ class Configuration:
         """The user for an empty broker, or `None` if no RabbitMQ configuration is in use."""
         self.hashing: str | None = None
         """The algorithm of password hashes that name none, or `None` to accept any."""
-        self.enables_mqtt = False
-        """Whether the MQTT plugin is enabled and has no keys for its plain listeners."""
-        self.enables_web_mqtt = False
-        """Whether the Web MQTT plugin is enabled."""
+        self.listeners: list[ConfiguredListener] = []
+        self.enabled: set[ListenerProtocol] = set()
+        """The protocols whose plugin listens on its default port, unless an option sets one."""
         self.profile_changes: dict[str, bool] = {}
         """The attributes of the profile that the configuration overrides."""
         self.cluster_name = self.take("cluster_name")
         self.notes: list[str] = []
         """Warnings to log."""
-        self._deferred: list[tuple[OptionError, Callable[[Values], bool]]] = []
+        self._deferred: list[tuple[OptionError, Callable[[ServeConfig], bool]]] = []
 
     def take(self, key: str) -> str | None:
         """Consume a key and return its value, or `None` if it is not set."""
@@ -138,6 +148,12 @@ class Configuration:
         self.settings[name] = value
         self.locations[name] = self.entries[key].location
 
+    def add_listener(
+        self, key: str, protocol: ListenerProtocol, table: Table | OptionError
+    ) -> None:
+        """Add the listener that `key` asks for."""
+        self.listeners.append(ConfiguredListener(protocol, table, f"{self.entries[key].location}:"))
+
     def translate(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
         """Consume a key, if it is set, and set the option `name` to its converted value."""
         if (value := self.take(key)) is not None:
@@ -159,16 +175,12 @@ class Configuration:
         """Consume a key with a restriction that MiniBroker cannot enforce, for `check`."""
         self.take(key)
         text = f"MiniBroker cannot enforce this restriction; {remedy.advice}"
-        self.defer(self.error(key, text), remedy.is_needed)
+        self._deferred.append((self.error(key, text), remedy.is_needed))
 
-    def defer(self, error: OptionError, applies: Callable[[Values], bool]) -> None:
-        """Record an error that `check` raises only if it applies to the final options."""
-        self._deferred.append((error, applies))
-
-    def check(self, values: Values) -> None:
+    def check(self, config: ServeConfig) -> None:
         """Raise `OptionError` if a broker with these options would ignore a restriction."""
         for error, applies in self._deferred:
-            if applies(values):
+            if applies(config):
                 raise error
 
 
@@ -192,6 +204,7 @@ def translate_general(config: Configuration) -> None:
     _translate_profile_flags(config)
     for key in ("log.level", "log.default.level", "log.console.level"):
         config.translate(key, "log-level", lambda level: LEVELS.get(level, level))
+    _translate_cors(config)
     config.translate("handshake_timeout", "handshake-timeout", _seconds)
     for name, keys in LIMITS.items():
         limits = {key: value for key in keys if (value := config.take(key)) is not None}
@@ -209,6 +222,16 @@ def _translate_profile_flags(config: Configuration) -> None:
     for feature in ALWAYS_PERMITTED:
         if config.remaining.get(PERMIT + feature) == "true":
             config.take(PERMIT + feature)
+
+
+def _translate_cors(config: Configuration) -> None:
+    prefix = "management.cors."
+    if origins := config.take_all(f"{prefix}allow_origins."):
+        config.set(next(iter(origins)), "cors-origins", ",".join(origins.values()))
+    if config.remaining.get(f"{prefix}allow_origins") == "none":
+        config.take(f"{prefix}allow_origins")
+    if config.remaining.get(f"{prefix}max_age", "").isdecimal():
+        config.translate(f"{prefix}max_age", "cors-max-age")
 
 
 def _percentage(fraction: str) -> str:

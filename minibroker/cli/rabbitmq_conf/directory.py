@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 MAX_SUFFIX_PARTS = 16
@@ -19,7 +20,7 @@ class Directory:
         """Whether the whole directory was given, so that all its files are configuration."""
         self.path = path if self.is_complete else path.parent
         self.notes: list[str] = []
-        """A line for each path that `locate` replaced."""
+        """A line for each path that was replaced or skipped."""
         self._used: set[Path] = set()
 
     def locate(self, name: str) -> Path:
@@ -44,6 +45,14 @@ class Directory:
         """Record that a file or directory is used, and return it."""
         self._used.add(path)
         return path
+
+    def skips(self, path: Path) -> bool:
+        """Return whether a file is the empty directory that Docker creates for a missing mount."""
+        with suppress(OSError):  # reading the file reports it
+            if path.is_dir() and not any(path.iterdir()):
+                self.notes.append(f"{self.use(path)} is an empty directory, so it has no effect")
+                return True
+        return False
 
     def unused(self, other_paths: Iterable[str]) -> list[str]:
         """Return the names of the files that are neither used nor among `other_paths`."""

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
 from ...model.users import GUEST
+from ...server.protocols import BY_PLUGIN, MANAGEMENT, PROTOCOLS
 from ...server.settings import OptionError
 from .syntax import Entry
 from .terms import Term, parse_file, parse_term
@@ -22,21 +23,24 @@ Setting: TypeAlias = tuple[str, str, Term]
 
 PREFIXES = {
     "rabbit": "",
+    **{name: each.section for name, each in BY_PLUGIN.items()},
     "rabbitmq_amqp1_0": "amqp1_0.",
-    "rabbitmq_management": "management.",
-    "rabbitmq_mqtt": "mqtt.",
-    "rabbitmq_prometheus": "prometheus.",
     "rabbitmq_trust_store": "trust_store.",
     "rabbitmq_web_dispatch": "http_dispatch.",
-    "rabbitmq_web_mqtt": "web_mqtt.",
     "ssl": "ssl.",
 }
 """The applications that can affect MiniBroker's services, and the prefix of their keys."""
+_LISTENER_LISTS = {
+    f"{each.section}{kind}_listeners": f"{each.section}listeners.{kind}"
+    for each in PROTOCOLS if not each.is_http for kind in ("tcp", "ssl")
+}  # fmt: skip
+_OPTIONAL_HTTP = {
+    f"{each.section}tcp" for each in PROTOCOLS if each.is_http and each is not MANAGEMENT
+}
 RENAMED = {
-    **{f"{part}{kind}_listeners": f"{part}listeners.{kind}"
-       for part in ("", "mqtt.") for kind in ("tcp", "ssl")},
-    **{f"{part}.{kind}_config": f"{part}.{kind}"
-       for part in ("management", "prometheus", "web_mqtt") for kind in ("tcp", "ssl")},
+    **_LISTENER_LISTS,
+    **{f"{each.section}{kind}_config": each.section + kind
+       for each in PROTOCOLS if each.is_http for kind in ("tcp", "ssl")},
     **{f"{kind}_queues_enabled": f"queue_types.{kind}.enabled"
        for kind in ("classic", "quorum", "stream")},
     "definitions.hashing_algorithm": "definitions.hashing.algorithm",
@@ -45,6 +49,8 @@ RENAMED = {
     "definitions.url": "definitions.https.url",
     "local_random_exchange_enabled": "exchange_types.local_random.enabled",
     "log.console.enabled": "log.console",
+    "management.cors_allow_origins": "management.cors.allow_origins",
+    "management.cors_max_age": "management.cors.max_age",
     "management.ssl.ssl_opts": "management.ssl",
     "permit_deprecated_features": "deprecated_features.permit",
     "quorum_relaxed_checks_on_redeclaration":
@@ -54,12 +60,14 @@ RENAMED = {
 """The settings whose key in `rabbitmq.conf` has a different name."""
 MAX_KEY_LENGTH = 255
 _MISPLACED = re.compile(
-    r"listeners|tcp|ssl|management|mqtt|prometheus|web_mqtt|http_dispatch|rabbitmq_\w+|[^.]*\..*"
+    r"listeners|tcp|ssl|http_dispatch|rabbitmq_\w+|[^.]*\..*|"
+    + "|".join(each.section[:-1] for each in BY_PLUGIN.values())
 )
 """Names that RabbitMQ ignores in an Erlang term, although they resemble a key or a plugin."""
 _UNSET = re.compile(
     r"(management\.)?load_definitions|management\.path_prefix|default_queue_type"
     r"|default_(users|limits)|definitions|management\.(tcp|listener)|\w+\.ssl|.+_opts"
+    r"|management\.cors\.\w+"
 )
 """The keys for which `none`, `undefined` and an empty list mean that they are not set."""
 
@@ -169,18 +177,18 @@ def _special_form(key: str, term: Term) -> dict[str, str] | None:
     """Return the values by key suffix if `rabbitmq.conf` arranges this setting differently."""
     name = key.rpartition(".")[2]
     match term:
-        case list() if key.removeprefix("mqtt.") in {"listeners.tcp", "listeners.ssl"}:
+        case list() if key in _LISTENER_LISTS.values():
             return _numbered(map(_listener, term)) or {"": "none"}
         case list() if key in {"auth_backends", "http_dispatch.auth_backends"}:
             return _backends(term or ["none"])
-        case list() if key == "auth_mechanisms" or name in {"versions", "ciphers"}:
+        case list() if key == "auth_mechanisms" or name in {"versions", "ciphers", "allow_origins"}:
             return _numbered(_names(term or ["none"]))
         case list() if key in {"loopback_users", "default_user_tags"}:
             default = GUEST if key == "loopback_users" else "administrator"
             return {f".{default}": "false"} | {f".{each}": "true" for each in _names(term)}
         case [str(configure), str(write), str(read)] if key == "default_permissions":
             return {".configure": configure, ".write": write, ".read": read}
-        case [] if key in {"prometheus.tcp", "web_mqtt.tcp"}:
+        case [] if key in _OPTIONAL_HTTP:
             return {".listener": "none"}
         case ("encrypted", _) if "pass" in name:
             return {"": "encrypted:"}

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from pathlib import Path
 
 from ...common.userfiles import read_text
@@ -148,11 +149,11 @@ def _read_files(sources: Sources, path: Path, environment: Mapping[str, str]) ->
         )
         files = files if main is None else [main, *files]
     entries: dict[str, Entry] = {}
-    for file in files:
+    for file in filterfalse(directory.skips, files):
         entries |= parse(_read(directory.use(file)), str(file))
     substitute(entries, environment)
     sources.entries |= entries
-    if advanced is main or os.path.lexists(advanced):
+    if (advanced is main or os.path.lexists(advanced)) and not directory.skips(advanced):
         settings = erlang.read_file(_read(directory.use(advanced)), str(advanced))
         _overlay(sources, settings, str(advanced), [])
     else:
@@ -170,7 +171,7 @@ def _main_file(directory: Directory, variables: Mapping[str, str]) -> Path | Non
     name = variables.get("RABBITMQ_CONFIG_FILE")
     suffixes = ("",) if name and name.endswith((".conf", ".config")) else (".config", ".conf")
     files = (_file(directory, name and name + each, f"rabbitmq{each}") for each in suffixes)
-    return next(filter(_exists, files), None)
+    return next(filterfalse(directory.skips, filter(_exists, files)), None)
 
 
 def _exists(file: Path) -> bool:
@@ -210,7 +211,8 @@ def _read(file: Path) -> str:
 def _variables(directory: Directory, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the `RABBITMQ_*` variables of `rabbitmq-env.conf`, overridden by the environment."""
     file = _file(directory, environment.get("RABBITMQ_CONF_ENV_FILE"), "rabbitmq-env.conf")
-    lines = _ASSIGNMENT.findall(_read(directory.use(file))) if os.path.lexists(file) else []
+    exists = os.path.lexists(file) and not directory.skips(file)
+    lines = _ASSIGNMENT.findall(_read(directory.use(file))) if exists else []
     found = [
         (f"RABBITMQ_{name}", re.sub(r'\\(["\\$`])|\\\n', r"\1", double_quoted) + "".join(other))
         for name, double_quoted, *other in lines
@@ -243,7 +245,7 @@ def _plugins(directory: Directory | None, variables: Mapping[str, str]) -> Entry
         name = variables.get("RABBITMQ_ENABLED_PLUGINS_FILE", "")
         if directory is not None:
             name = str(directory.use(_file(directory, name, "enabled_plugins")))
-        if not os.path.lexists(name):
+        if not os.path.lexists(name) or (directory and directory.skips(Path(name))):
             return None
         location, text = name, _read(Path(name))
     return None if text == "ALL" else Entry(text, location)

@@ -6,16 +6,16 @@ Source: RabbitMQ documentation, "Networking", "TLS Support" and "Management Plug
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import TypeAlias
+from collections.abc import Mapping, Sequence
 
+from ...server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS, WEB_MQTT, ListenerProtocol
 from ...server.settings import LOOPBACK_HOSTS, OptionError
-from .configuration import Configuration, Values
+from ..config import ListenerConfig
+from .configuration import Configuration, Table
 from .logins import check_password, disable_certificate_logins
 from .plugins import Plugins
 from .unsupported import TLS_PREFIX
 
-MQTT_PORT, WEB_MQTT_PORT = 1883, 15675
 ALL_INTERFACES = {"*", "0.0.0.0", "::"}
 TLS_VERSIONS = {"tlsv1.2": "1.2", "tlsv1.3": "1.3"}
 TLS_1_3_CIPHERS = {
@@ -28,28 +28,39 @@ TLS_KEYS = re.compile(
 )
 """The TLS options that `_tls` translates."""
 
-Table: TypeAlias = dict[str, str]
-"""The keys and values of a `[[listen]]` table."""
-
 
 def translate(config: Configuration, plugins: Plugins, variables: Mapping[str, str]) -> None:
     """Translate the addresses and TLS settings of all services."""
-    plain, secure = (_take_listeners(config, f"listeners.{kind}") for kind in ("tcp", "ssl"))
-    mqtt, mqtts = (_take_listeners(config, f"mqtt.listeners.{kind}") for kind in ("tcp", "ssl"))
+    plain, secure = (
+        {
+            each: _take_listeners(config, f"{each.section}listeners.{kind}")
+            for each in PROTOCOLS
+            if not each.is_http
+        }
+        for kind in ("tcp", "ssl")
+    )
     _verification(config, "ssl_options")  # invalid values are errors even without a listener
-    tls = _tls(config, "ssl_options", next(iter(secure | mqtts))) if secure or mqtts else {}
+    first = next((key for tables in secure.values() for key in tables), None)
+    tls = {} if first is None else _tls(config, "ssl_options", first)
     if "tls-ca" in tls:
         disable_certificate_logins(config, "ssl_options.verify")
-    _amqp(config, plain, {key: table | tls for key, table in secure.items()}, variables)
-    if mqtt:
-        config.set(next(iter(mqtt)), "mqtt", [_address(table) for table in mqtt.values()])
-    elif "mqtt.listeners.tcp" not in config.entries:
-        config.enables_mqtt = plugins.enable("mqtt")
-    if mqtts:
-        config.settings["mqtt-listen"] = [table | tls for table in mqtts.values()]
+    for protocol, tables in plain.items():
+        with_tls = {key: table | tls for key, table in secure[protocol].items()}
+        if protocol is AMQP:
+            _amqp(config, tables, with_tls, variables)
+        else:
+            _plugin_listeners(config, protocol, tables, with_tls, plugins)
     _management(config)
     _metrics(config)
-    _web_mqtt(config, plugins, {table["host"] for table in (plain | mqtt).values()})
+    has_web_mqtt = config.keys(WEB_MQTT.section) or plugins.enable(WEB_MQTT.service)
+    if config.remaining.get("web_mqtt.tcp.listener") == "none":
+        config.set("web_mqtt.tcp.listener", "web-mqtt", "no")
+    for protocol in PROTOCOLS:
+        if protocol.carries:
+            _websocket(config, protocol, plugins)
+    if not has_web_mqtt:
+        hosts = {table["host"] for tables in plain.values() for table in tables.values()}
+        _protect_from_web_mqtt(config, hosts)
     _disable_without_plugin(config, plugins)
     if not tls:
         config.take_all("ssl_options.")
@@ -101,8 +112,26 @@ def _amqp(
             if value := variables.get(variable, ""):
                 config.settings[name] = "*" if value == "auto" else value
                 config.locations[name] = variable
-    if listeners:
-        config.settings["listen"] = [table for _, table in listeners]
+    for key, table in listeners:
+        config.add_listener(key, AMQP, table)
+
+
+def _plugin_listeners(
+    config: Configuration,
+    protocol: ListenerProtocol,
+    plain: dict[str, Table],
+    secure: dict[str, Table],
+    plugins: Plugins,
+) -> None:
+    if plain:
+        config.set(next(iter(plain)), protocol.option, list(map(_address, plain.values())))
+    elif (
+        plugins.enable(protocol.service)
+        and f"{protocol.section}listeners.tcp" not in config.entries
+    ):
+        config.enabled.add(protocol)
+    for key, table in secure.items():
+        config.add_listener(key, protocol, table)
 
 
 # -- TLS
@@ -167,30 +196,31 @@ def _versions_and_ciphers(config: Configuration, prefix: str) -> Table:
 # -- HTTP
 
 
-def _take_address(config: Configuration, prefix: str, default_port: str) -> Table:
+def _take_address(config: Configuration, prefix: str, default_port: int) -> Table:
     """Consume a plugin's IP and port. RabbitMQ defaults to all interfaces."""
     host = config.remaining.pop(f"{prefix}.ip", "*")
-    return {"host": host, "port": config.remaining.pop(f"{prefix}.port", default_port)}
+    return {"host": host, "port": config.remaining.pop(f"{prefix}.port", str(default_port))}
 
 
-def _http(config: Configuration, prefix: str, name: str, default_port: str) -> None:
+def _http(config: Configuration, protocol: ListenerProtocol, prefix: str) -> None:
     key = f"{prefix}.port" if f"{prefix}.port" in config.remaining else f"{prefix}.ip"
     if key in config.remaining:
-        config.set(key, name, _address(_take_address(config, prefix, default_port)))
+        config.set(key, protocol.option, _address(_take_address(config, prefix, protocol.port)))
 
 
-def _https(config: Configuration, name: str, address: Table, prefix: str, key: str) -> None:
-    """Add an HTTPS listener for `key`, with the TLS options in `PREFIX.*`."""
-    setting = f"{name}-tls"
-    config.settings[setting] = address
+def _https(
+    config: Configuration, protocol: ListenerProtocol, key: str, prefix: str, tls_prefix: str
+) -> None:
+    """Add an HTTPS listener for `key`, with the address and TLS options under two prefixes."""
+    address = _take_address(config, prefix, protocol.tls_port)
     try:
-        tls = _tls(config, prefix, key)
+        tls = _tls(config, tls_prefix, key)
     except OptionError as error:
-        config.defer(error, lambda values: bool(values[setting]) and not values["no-management"])
-        tls = {}
-    if prefix == "ssl_options":  # RabbitMQ then requests no client certificate
+        config.add_listener(key, protocol, error)
+        return
+    if tls_prefix == "ssl_options":  # RabbitMQ then requests no client certificate
         tls = {each: tls[each] for each in tls.keys() - {"tls-ca", "tls-verify", "tls-depth"}}
-    config.settings[setting] |= tls
+    config.add_listener(key, protocol, address | tls)
 
 
 def _management(config: Configuration) -> None:
@@ -200,102 +230,104 @@ def _management(config: Configuration) -> None:
     https = next(iter(config.keys("management.ssl.")), None)
     if not config.take_flag(f"{old}.ssl"):
         has_http |= has_old
-        _http(config, old, "management", "15672")
+        _http(config, MANAGEMENT, old)
     elif https is None:
         https = f"{old}.ssl"
         prefix = f"{old}.ssl_opts" if config.keys(f"{old}.ssl_opts.") else "ssl_options"
-        _https(config, "management", _take_address(config, old, "15671"), prefix, https)
+        _https(config, MANAGEMENT, https, old, prefix)
     else:
         for key in config.keys(f"{old}."):
             config.ignore(key, f"has no effect, because {https} is set")
-    _http(config, "management.tcp", "management", "15672")
+    _http(config, MANAGEMENT, "management.tcp")
     if config.keys("management.ssl.") and https is not None:
-        address = _take_address(config, "management.ssl", "15671")
-        _https(config, "management", address, "management.ssl", https)
+        _https(config, MANAGEMENT, https, "management.ssl", "management.ssl")
     if https is not None and not has_http:
-        config.set(https, "management", "none")
+        config.set(https, MANAGEMENT.option, "none")
 
 
-def _plain_listener(config: Configuration, prefix: str, name: str, default_port: str) -> None:
-    """Translate `PREFIX.listener`, or else `PREFIX.ip` and `PREFIX.port`."""
+def _plain_listener(config: Configuration, protocol: ListenerProtocol) -> None:
+    """Translate a plugin's `tcp.listener`, or else its `tcp.ip` and `tcp.port`."""
+    prefix = f"{protocol.section}tcp"
     key = f"{prefix}.listener"
     if (value := config.take(key)) is not None:
-        config.set(key, name, value if value == "none" else _address(_table(config, key, value)))
+        address = value if value == "none" else _address(_table(config, key, value))
+        config.set(key, protocol.option, address)
         for each in config.keys(f"{prefix}."):
             config.ignore(each)
-    _http(config, prefix, name, default_port)
+    _http(config, protocol, prefix)
 
 
 def _metrics(config: Configuration) -> None:
-    _plain_listener(config, "prometheus.tcp", "metrics", "15692")
+    _plain_listener(config, METRICS)
     for key in config.keys("prometheus.ssl.")[:1]:
-        address = _take_address(config, "prometheus.ssl", "15691")
-        _https(config, "metrics", address, "prometheus.ssl", key)
+        _https(config, METRICS, key, "prometheus.ssl", "prometheus.ssl")
 
 
-def _web_mqtt(config: Configuration, plugins: Plugins, plain_hosts: set[str]) -> None:
-    """Translate the plugin's own ports. `/ws` on the management port must bypass no restriction."""
-    config.enables_web_mqtt = plugins.enable("web-mqtt")
-    is_wanted = config.keys("web_mqtt.") or config.enables_web_mqtt
-    if config.remaining.get("web_mqtt.tcp.listener") == "none":
-        config.set("web_mqtt.tcp.listener", "web-mqtt", "no")
-    _plain_listener(config, "web_mqtt.tcp", "web-mqtt-port", str(WEB_MQTT_PORT))
-    config.translate("web_mqtt.ws_path", "web-mqtt-path")
-    for key in config.keys("web_mqtt.ssl.")[:1]:
+# -- WebSockets
+
+
+def _websocket(config: Configuration, protocol: ListenerProtocol, plugins: Plugins) -> None:
+    assert protocol.carries and protocol.path_option  # noqa: PT018 -- for the type checker
+    if plugins.enable(protocol.service):
+        config.enabled.add(protocol)
+    _plain_listener(config, protocol)
+    config.translate(f"{protocol.section}ws_path", protocol.path_option)
+    for key in config.keys(f"{protocol.section}ssl.")[:1]:
         try:
-            _secure_web_mqtt(config, key)
+            _secure_websocket(config, protocol, key)
         except OptionError as error:
-            config.notes.append(f"{error}, so the Web MQTT listener with TLS is off")
-    if not is_wanted and (key := _restriction_that_web_mqtt_bypasses(config, plain_hosts)):
-        config.set(key, "web-mqtt", "no")
-        location = config.entries[key].location
-        config.notes.append(f"{location} turns MQTT over WebSocket off; --web-mqtt yes allows it")
+            name = protocol.carries.title
+            config.notes.append(f"{error}, so the Web {name} listener with TLS is off")
 
 
-def _secure_web_mqtt(config: Configuration, key: str) -> None:
-    prefix = "web_mqtt.ssl"
-    address, listener = _take_address(config, prefix, "15676"), config.take(f"{prefix}.listener")
+def _secure_websocket(config: Configuration, protocol: ListenerProtocol, key: str) -> None:
+    prefix = f"{protocol.section}ssl"
+    address = _take_address(config, prefix, protocol.tls_port)
+    listener = config.take(f"{prefix}.listener")
     for each in config.keys(f"{prefix}.crl_check") + config.keys(f"{prefix}.verify_fun"):
         if config.take(each) != "false":
             raise config.error(each, "MiniBroker cannot enforce this restriction")
     if listener != "none":
         address = _table(config, f"{prefix}.listener", listener) if listener else address
-        config.settings["web-mqtt-tls"] = address | _tls(config, prefix, key)
+        config.add_listener(key, protocol, address | _tls(config, prefix, key))
 
 
-def management_reaches_beyond(host: str, values: Values) -> bool:
-    """Return whether the management port accepts clients that could not reach `host`."""
-    own = (
-        set() if values["management"] is False else {(values["management"] or [values["host"]])[0]}
-    )
-    if values["management-tls"] is not None:
-        own.add(values["management-tls"]["host"])
-    return host not in ALL_INTERFACES and not own <= {host, *LOOPBACK_HOSTS}
+def management_bypasses_web_mqtt_port(listeners: Sequence[ListenerConfig]) -> bool:
+    """Return whether `/ws` on the management port would admit more clients than the plain port."""
+    own = [each.host for each in listeners if each.protocol is WEB_MQTT and each.tls is None]
+    management = {each.host for each in listeners if each.protocol is MANAGEMENT}
+    return any(host not in ALL_INTERFACES and management - {host, *LOOPBACK_HOSTS} for host in own)
 
 
-def _restriction_that_web_mqtt_bypasses(config: Configuration, plain_hosts: set[str]) -> str:
-    """Return a key that requires TLS, certificates or certain addresses for messaging, if any."""
+def _protect_from_web_mqtt(config: Configuration, plain_hosts: set[str]) -> None:
+    """Turn `/ws` on the management port off if it would bypass a restriction on messaging."""
     listeners = "listeners.tcp", "mqtt.listeners.tcp"
-    management = {
-        config.settings.get("management", "").rpartition(":")[0].strip("[]"),
-        config.settings.get("management-tls", {}).get("host", ""),
-    }
+    management = {config.settings.get("management", "").rpartition(":")[0].strip("[]")}
+    for protocol, table, _ in config.listeners:
+        if protocol is MANAGEMENT and isinstance(table, dict):
+            management.add(table["host"])
     reaches_further = not management <= {"", *LOOPBACK_HOSTS, *plain_hosts}
     has_passwords = "PLAIN" in config.settings.get("auth-mechanisms", "PLAIN")  # or AMQPLAIN
-    for key in config.entries:
-        if key in listeners or (key.startswith("auth_mechanisms.") and not has_passwords):
-            return key
-        if key.startswith(listeners) and reaches_further and not plain_hosts & ALL_INTERFACES:
-            return key
-    return ""
+    for key, entry in config.entries.items():
+        if (
+            key in listeners
+            or (key.startswith("auth_mechanisms.") and not has_passwords)
+            or (key.startswith(listeners) and reaches_further and not plain_hosts & ALL_INTERFACES)
+        ):
+            config.set(key, "web-mqtt", "no")
+            text = "turns MQTT over WebSocket off; --web-mqtt yes allows it"
+            config.notes.append(f"{entry.location} {text}")
+            return
 
 
 def _disable_without_plugin(config: Configuration, plugins: Plugins) -> None:
-    for name in filter(plugins.disable, ("management", "metrics", "web-mqtt")):
-        config.settings[name] = "no" if name == "web-mqtt" else "none"
-        config.settings.pop(f"{name}-tls", None)
-        config.locations[name] = plugins.location
-        if name != "web-mqtt":
-            config.notes.append(
-                f"{plugins.location} has no plugin for the {name} port, so it is off"
+    for protocol in PROTOCOLS:
+        if protocol.switch and plugins.disable(protocol.service):
+            config.settings[protocol.switch] = (
+                "none" if protocol.switch == protocol.option else "no"
             )
+            config.locations[protocol.switch] = plugins.location
+            config.listeners = [each for each in config.listeners if each.protocol is not protocol]
+            if protocol.is_default:
+                text = f"has no plugin for the {protocol.service} port, so it is off"
+                config.notes.append(f"{plugins.location} {text}")

@@ -8,25 +8,23 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
+from ...server.protocols import BY_PLUGIN
 from ...server.settings import OptionError
 from .configuration import Configuration
 from .syntax import Entry
 
 PROVIDERS = {
-    "management": r"\w*management|rabbitmq_(top|tracing)",
-    "metrics": r"\w*prometheus",
-    "mqtt": r"rabbitmq_(web_)?mqtt\w*",
-    "web-mqtt": r"rabbitmq_web_mqtt\w*",
+    **{each.service: "|".join([name, *each.dependants]) for name, each in BY_PLUGIN.items()},
     "EXTERNAL": r"rabbitmq_auth_mechanism_ssl",
     "trust-store": r"rabbitmq_trust_store",
 }
 """For each service, a pattern for the plugins that provide it or depend on it."""
 _HTTP_SUPPORT = ("rabbitmq_management_agent", "rabbitmq_web_dispatch")
 SUPPORTED: dict[str, tuple[str, ...]] = {
-    "rabbitmq_management": _HTTP_SUPPORT,
-    "rabbitmq_prometheus": _HTTP_SUPPORT,
-    "rabbitmq_mqtt": (),
-    "rabbitmq_web_mqtt": ("rabbitmq_mqtt",),
+    **{
+        name: (each.carries.plugin,) if each.carries else _HTTP_SUPPORT if each.is_http else ()
+        for name, each in BY_PLUGIN.items()
+    },
     **dict.fromkeys(_HTTP_SUPPORT, ()),
     "rabbitmq_amqp1_0": (),
     "rabbitmq_auth_mechanism_ssl": (),
@@ -84,8 +82,12 @@ def translate(config: Configuration, plugins: Plugins) -> None:
     for service, keys in (
         ("EXTERNAL", external),
         ("management", config.keys("management.load_definitions")),
-        ("mqtt", config.keys("mqtt.listeners.")),
-        ("web-mqtt", config.keys("web_mqtt.tcp.") + config.keys("web_mqtt.ssl.")),
+        *(
+            (each.service, config.keys(each.section + part))
+            for each in BY_PLUGIN.values()
+            if not each.is_default
+            for part in (("tcp.", "ssl.") if each.is_http else ("listeners.",))
+        ),
         ("trust-store", config.keys("trust_store.")),
     ):
         for key in keys if plugins.disable(service) else ():

@@ -8,35 +8,24 @@ nothing. `tests/interop/test_rabbitmq_conf.py` checks these tables against Rabbi
 from __future__ import annotations
 
 import re
-from functools import partial
+from operator import methodcaller
 
 from ...common.advice import closest_match
+from ...server.protocols import MANAGEMENT, METRICS, MQTT, PROTOCOLS, WEB_MQTT, ListenerProtocol
 from ...server.settings import OPTIONS
-from .configuration import Configuration, Remedy, Values
-
-
-def _has_http(name: str, values: Values) -> bool:
-    is_on = values[name] is not False or values[f"{name}-tls"] is not None
-    return is_on and not values["no-management"]
-
-
-_has_management, _has_metrics = partial(_has_http, "management"), partial(_has_http, "metrics")
-
-
-def _has_web_mqtt(values: Values) -> bool:
-    has_own_port = bool(values["web-mqtt-port"] or values["web-mqtt-tls"])
-    return has_own_port or (_has_management(values) and values["web-mqtt"] is not False)
-
-
-def _has_mqtt(values: Values) -> bool:
-    return bool(values["mqtt"] or values["mqtt-listen"]) or _has_web_mqtt(values)
-
+from .configuration import Configuration, Remedy
 
 REMOVE = Remedy()
-WITHOUT_MANAGEMENT = Remedy("remove the line, or pass --management none", _has_management)
-WITHOUT_METRICS = Remedy("remove the line, or pass --metrics none", _has_metrics)
-WITHOUT_WEB_MQTT = Remedy("remove the line, or pass --web-mqtt no", _has_web_mqtt)
-WITHOUT_MQTT = Remedy(is_needed=_has_mqtt)
+
+
+def _without(protocol: ListenerProtocol, off: str = "none") -> Remedy:
+    """Return the remedy for a restriction that matters only if a protocol is served."""
+    option = f", or pass --{protocol.switch} {off}" if protocol.switch else " to run without it"
+    return Remedy(f"remove the line{option}", methodcaller("serves", protocol))
+
+
+WITHOUT_MANAGEMENT, WITHOUT_METRICS = _without(MANAGEMENT), _without(METRICS)
+WITHOUT_MQTT, WITHOUT_WEB_MQTT = _without(MQTT), _without(WEB_MQTT, "no")
 USE_DEFINITIONS = Remedy("remove the line, and use a local definitions file instead")
 NEVER = "(?!)"
 
@@ -73,7 +62,8 @@ ALWAYS_IN_EFFECT = {"log.console"}
 _HTTP_TUNING = (
     r"(compress|(idle|inactivity|request|shutdown)_timeout|max_keepalive|cowboy_opts\..+)"
 )
-TLS_PREFIX = r"(ssl_options|(management|prometheus|web_mqtt)\.ssl|management\.listener\.ssl_opts)"
+_HTTP_SECTIONS = "|".join(re.escape(each.section) for each in PROTOCOLS if each.is_http)
+TLS_PREFIX = rf"(ssl_options|({_HTTP_SECTIONS})ssl|management\.listener\.ssl_opts)"
 """A pattern for the sections that contain TLS options."""
 HARMLESS = (
     # The cluster and the Erlang runtime
@@ -115,8 +105,8 @@ HARMLESS = (
 ACCESS_SECTIONS = (
     "anonymous_login_user", "auth_backends", "auth_mechanisms", "connection_max",
     "credential_validator", "default_pass", "default_permissions", "default_user", "definitions",
-    "http_dispatch", "listeners", "load_definitions", "loopback_users", "management", "mqtt",
-    "prometheus", "ssl_cert_login_from", "ssl_options", "web_mqtt",
+    "http_dispatch", "listeners", "load_definitions", "loopback_users", "ssl_cert_login_from",
+    "ssl_options", *(each.section[:-1] for each in PROTOCOLS if each.section),
 )  # fmt: skip
 """An unknown key whose first part resembles one of these is probably a misspelled restriction."""
 RESTRICTING_TERMS = re.compile(

@@ -28,8 +28,7 @@ from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
 from ...testing.processes.addresses import subscriptions_of
-from ..listeners import Listeners
-from ..ports import Ports, ports_of, with_previous_ports
+from ..ports import CONTROL, Ports, ports_of, with_previous_ports
 from ..rabbitmq_conf.directory import Directory
 from ..startup import prepare
 from .endpoint import Endpoint, Request
@@ -53,7 +52,8 @@ class ManagedNode:
     def __init__(self, process: BrokerProcess, previous: PreviousRun | None = None) -> None:
         self._previous = previous
         self._process = process
-        ctl_dir = process.values["ctl-dir"]
+        ctl_dir = process.config.ctl_dir
+        assert ctl_dir is not None
         self._directory = NodeDirectory(ctl_dir)
         try:
             self._directory.create()
@@ -67,15 +67,15 @@ class ManagedNode:
             raise self._unusable(error) from None
         # In the container image, the data directory is a link into a volume that may be empty.
         with suppress(OSError):  # opening the broker reports it
-            if (data := process.values["data"]) and Path(data).is_symlink():
+            if (data := process.config.data) and Path(data).is_symlink():
                 Path(os.path.realpath(data)).mkdir(0o700)
         self._ports: Ports = {}
         """The ports that each service had when it was last open."""
-        if previous and process.values["port"] in {0, *previous["ports"]["amqp"]}:
+        main = process.config.listeners[0]
+        if previous and main.port in {0, *previous["ports"].get(main.name, ())}:
             self._ports = previous["ports"]
-            process.values = with_previous_ports(process.values, self._ports)
+            process.config = with_previous_ports(process.config, self._ports)
         self._plugins = NodePlugins(process, self._directory, self._ports, previous)
-        process.listeners = Listeners(process.values)
         self._is_stop_requested = False
         self.waiting_for_exit: list[int] = []
         """The descriptors of the tools that wait until the node has exited."""
@@ -129,7 +129,7 @@ class ManagedNode:
             raise OptionError(f"cannot save the node's state for a restart: {error}") from None
 
     def _must_save_state(self) -> bool:
-        broker, has_parent = self._process.broker, self._process.values["parent-pid"] is not None
+        broker, has_parent = self._process.broker, self._process.config.parent_pid is not None
         may_restart = self._directory.options.exists() if has_parent else self._is_stop_requested
         return may_restart and broker.directory is None and not broker.closed
 
@@ -160,7 +160,7 @@ class ManagedNode:
             shutil.rmtree(self._directory.stopped_state, ignore_errors=True)
 
     def _unusable(self, error: OSError) -> OptionError:
-        ctl_dir = self._process.values["ctl-dir"]
+        ctl_dir = self._process.config.ctl_dir
         return OptionError(f"--ctl-dir {ctl_dir} cannot be used: {error.strerror or error}")
 
     def _running_broker(self) -> Broker | None:
@@ -176,19 +176,19 @@ class ManagedNode:
 
     def _remember_ports(self) -> None:
         process = self._process
-        self._ports |= ports_of(process.broker._listeners, merge_tls=True)
-        if control := process.urls["control"]:
-            self._ports["control"] = [urlsplit(control).port or 0]
-        process.values = with_previous_ports(process.values, self._ports)
+        self._ports |= ports_of(process.broker._listeners)
+        if control := process.control_url:
+            self._ports[CONTROL] = [urlsplit(control).port or 0]
+        process.config = with_previous_ports(process.config, self._ports)
         # After `rabbitmqctl stop`, `rabbitmq-server` must start the same broker again.
-        if process.values["parent-pid"] is not None:
+        if process.config.parent_pid is not None:
             with suppress(OSError):
-                self._save_options()
+                self._save_options(process.config.parent_pid)
 
-    def _save_options(self) -> None:
+    def _save_options(self, parent: int) -> None:
         given, keys = self._process.given, ["config", *(each.key for each in OPTIONS)]
         content = PreviousRun(
-            parent=self._process.values["parent-pid"],
+            parent=parent,
             directory=str(Path.cwd()),
             given={key: given[key] for key in keys if given.get(key) is not None},
             variables=self._directory.options_of_variables(),
@@ -209,7 +209,7 @@ class ManagedNode:
             "pid": os.getpid(),
             "running": server is not None,
             "version": self._process.broker.profile.version,
-            "port": self._process.values["port"],
+            "port": self._process.config.listeners[0].port,
             "plugins": sorted(self._plugins.enabled),
         }
 
@@ -220,7 +220,7 @@ class ManagedNode:
     async def _find_file(self, request: Request) -> str:
         """Return the local path for a path inside RabbitMQ's container."""
         path: str = request["path"]
-        for directory in filter(None, (self._process.values["config-directory"], Path.cwd())):
+        for directory in filter(None, (self._process.config.config_directory, Path.cwd())):
             path = Directory(directory).locate(path).as_posix()
         return path
 
@@ -256,9 +256,8 @@ class ManagedNode:
         if process.server is not None:
             return
         try:
-            prepare(process.broker, process.values)
+            prepare(process.broker, process.config)
             process.broker.users.implicit_guest &= self._has_implicit_guest
-            process.listeners = Listeners(process.values)
             await process.listen()
             process.write_ready_file()
         except OptionError:

@@ -52,7 +52,7 @@ class NodeSettings:
     async def _memory_watermark(self, _: Request) -> Setting:
         if MEMORY_WATERMARK in self._process.broker._model.flow_control.watermarks:
             return self._memory_setting
-        configured = self._process.values["memory-limit"]
+        configured = self._process.config.memory_limit
         if isinstance(configured, int):
             return {"absolute": configured}
         return {"relative": 1.0 if configured == "off" else round(float(configured[:-1]) / 100, 9)}

@@ -7,11 +7,10 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ...common.userfiles import read_text
+from ...server.protocols import BY_PLUGIN
 from ..rabbitmq_conf.plugins import PROVIDERS, SUPPORTED, plugin_names
 
-MANAGEMENT, PROMETHEUS = "rabbitmq_management", "rabbitmq_prometheus"
-MQTT, WEB_MQTT = "rabbitmq_mqtt", "rabbitmq_web_mqtt"
-DEFAULT_PLUGINS = frozenset({MANAGEMENT, PROMETHEUS})
+DEFAULT_PLUGINS = frozenset(name for name, each in BY_PLUGIN.items() if each.is_default)
 """The plugins of a node without an `enabled_plugins` file."""
 
 
@@ -23,9 +22,8 @@ def with_dependencies(plugins: Iterable[str]) -> set[str]:
 def _dependencies(plugin: str) -> Iterable[str]:
     if plugin in SUPPORTED:
         return SUPPORTED[plugin]
-    services = {"management": MANAGEMENT, "metrics": PROMETHEUS, "web-mqtt": WEB_MQTT}
     return with_dependencies(
-        each for service, each in services.items() if re.fullmatch(PROVIDERS[service], plugin)
+        name for name, each in BY_PLUGIN.items() if re.fullmatch(PROVIDERS[each.service], plugin)
     )
 
 

@@ -13,7 +13,7 @@ from ...server.settings import OptionError
 from ...testing.processes.addresses import Subscriptions
 from ...testing.processes.group import Command, ProcessGroup, describe_exit
 from ...testing.processes.readiness import Readiness
-from ..listeners import MAX_PORT
+from ..listener_options import MAX_PORT
 from ..rabbitmq_tools.client import NodeClient
 from ..rabbitmq_tools.errors import Failure
 from ..rabbitmq_tools.nodes import NodeDirectory

@@ -12,7 +12,7 @@ from typing import Any
 from ...common.safe_text import safe_message
 from ...management.hosted_app import ensure_installed
 from ...server.settings import OPTIONS, OptionError
-from ..listeners import HTTP_PORT_OFFSETS
+from ..config import ServeConfig
 from ..options import collect
 from ..rabbitmq_tools.start_request import StartRequest
 from ..server_process import ServerHost
@@ -34,14 +34,14 @@ class RunBroker:
         """The command-line options, which may change until the start."""
         self.inherited = dict(os.environ)
         """The environment of the broker and the scripts, which may also change until then."""
-        self._values: Mapping[str, Any] | None = None
+        self._config: ServeConfig | None = None
         self._startup_log = ""
         self._request = StartRequest(server.tools)
         self._request.expect()
 
     def ensure_running(self) -> None:
         """Start the broker, for the first time or after a script has stopped it."""
-        if self._values is None:
+        if self._config is None:
             self._start(self.inherited)
         self._server.ensure_running()
 
@@ -53,26 +53,26 @@ class RunBroker:
 
     def _start(self, environment: Mapping[str, str]) -> None:
         given, server = self.given, self._server
-        values = collect(given, environment)
+        config = collect(given, environment)
         is_quiet = not (given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL"))
         options = serve_options({**given, "log_level": "warning"} if is_quiet else given)
         server.start(options, environment, capture_log=is_quiet)
         ready = server.wait_until_ready()
-        self._values, self._startup_log = values, server.log()
+        self._config, self._startup_log = config, server.log()
         if not self.is_repeat:
             print(self._startup_log, end="", file=sys.stderr, flush=True)
-            _check_http(values, ready)
+            _check_http(config, ready)
         self._request.finish()
 
     def environment(self, base: Mapping[str, str]) -> dict[str, str]:
         """Return `base` with the tools on the `PATH`, and the addresses of a running broker."""
         ready = self._server.ready()
-        variables = broker_variables(self._values, ready) if self._values and ready else {}
+        variables = broker_variables(self._config, ready) if self._config and ready else {}
         return self._server.with_tools({**base, **variables})
 
     def report_problems(self) -> None:
         """Report a crash, or else each distinct warning about the set-up since the start."""
-        if self._values is None or self.is_repeat:
+        if self._config is None or self.is_repeat:
             return
         log = self._server.log()
         if status := self._server.status():  # `rabbitmqctl stop` exits with 0
@@ -101,13 +101,14 @@ def serve_options(given: Mapping[str, Any]) -> list[str]:
     return words
 
 
-def _check_http(values: Mapping[str, Any], ready: Mapping[str, Any]) -> None:
+def _check_http(config: ServeConfig, ready: Mapping[str, Any]) -> None:
     """Raise `OptionError` if an HTTP endpoint's default port is in use.
 
     `serve` continues without the endpoint, but the command would then reach the other program.
     """
-    for name, offset in HTTP_PORT_OFFSETS.items():
-        if values["no-management"] or values[name] is not None or ready[name] is not None:
+    for each in config.listeners:
+        protocol = each.protocol
+        if not protocol.is_http or each.origin != "default" or ready[protocol.service] is not None:
             continue
         try:
             ensure_installed()
@@ -115,6 +116,6 @@ def _check_http(values: Mapping[str, Any], ready: Mapping[str, Any]) -> None:
             report(f"running without the HTTP API, because {error}")
             return
         raise OptionError(
-            f"cannot listen on {values['host']}:{values['port'] + offset} (another program is "
-            f"listening there; choose another --{name}, 0 for any free port, or none)"
+            f"cannot listen on {each.host}:{each.port} (another program is "
+            f"listening there; choose another --{protocol.option}, 0 for any free port, or none)"
         )

@@ -10,13 +10,13 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
-from ...server.hosting import new_event_loop
 from ...server.settings import OptionError
 from ...testing import TestBroker
-from .. import logging_setup, make_parser
-from ..options import collect, unknown_variable_warnings
-from ..serve import LOOPS, SWITCH_INTERVAL, BrokerProcess
+from .. import make_parser
+from ..options import collect
+from ..serve import SWITCH_INTERVAL, BrokerProcess, set_up_process
 from ..server_process import ServerHost, StartupError
 
 logger = logging.getLogger("minibroker.serve")
@@ -61,20 +61,13 @@ class ServerThread(ServerHost):
         """Start the broker, without waiting for it. Raises `OptionError`."""
         words = ["serve", *options, f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}"]
         given = vars(make_parser().parse_args(words))
-        values = collect(given, environment)
-        if values["data"] is not None:
+        config = collect(given, environment)
+        if config.data is not None:
             raise OptionError("--explore starts each run with an empty broker: omit --data")
-        values |= {"test": True, "control": values["control"] or ("127.0.0.1", 0)}
+        config = replace(config, test=True, control=config.control or ("127.0.0.1", 0))
         self._log = io.StringIO()
-        stream = self._log if capture_log else None
-        logging_setup.set_up(values["log-level"], values["log-format"], stream)
-        for text in [*unknown_variable_warnings(environment), *values["notes"]]:
-            logger.warning("%s", text)
-        self._run = _ThreadedBroker(given, values)
-        try:
-            self._loop = new_event_loop(LOOPS[values["loop"]], durable=False)
-        except ImportError as error:
-            raise OptionError(f"--loop: {error}") from None
+        self._loop = set_up_process(config, environment, self._log if capture_log else None)
+        self._run = _ThreadedBroker(given, config)
         self._thread = threading.Thread(target=self._serve, name="minibroker-server", daemon=True)
         self._thread.start()
         self._cleanup.callback(self._stop)

@@ -7,23 +7,15 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from ...model.users import GUEST
+from ...server.protocols import PROTOCOLS
 from ...testing.processes.addresses import address_variables
-from ..accounts import accounts_of
+from ..config import ServeConfig
 from ..remote.api import URL_VARIABLE
 
-PORT_VARIABLES = {
-    "amqp/ssl": "RABBITMQ_TLS_PORT",
-    "mqtt/ssl": "RABBITMQ_MQTT_TLS_PORT",
-    "https": "RABBITMQ_MANAGEMENT_TLS_PORT",
-    "https/prometheus": "RABBITMQ_METRICS_TLS_PORT",
-    "http/web-mqtt": "RABBITMQ_WEB_MQTT_PORT",
-    "https/web-mqtt": "RABBITMQ_WEB_MQTT_TLS_PORT",
-}
 
-
-def broker_variables(values: Mapping[str, Any], ready: Mapping[str, Any]) -> dict[str, str]:
+def broker_variables(config: ServeConfig, ready: Mapping[str, Any]) -> dict[str, str]:
     """Return the environment variables that describe the running broker."""
-    user, password, vhost = _login(values)
+    user, password, vhost = _login(config)
     credentials = f"://{quote(user, safe='')}:{quote(password, safe='')}@"
     url = f"{ready['url'].replace('://', credentials, 1)}/{quote(vhost, safe='')}"
     found: dict[str, object] = {
@@ -33,21 +25,22 @@ def broker_variables(values: Mapping[str, Any], ready: Mapping[str, Any]) -> dic
     if ready["management"] is not None:
         found["RABBITMQ_MANAGEMENT_URL"] = ready["management"]
         found[URL_VARIABLE] = ready["management"].replace("://", credentials, 1)
-    for name in ("management", "metrics", "mqtt"):
-        if ready[name] is not None:
-            found[f"RABBITMQ_{name.upper()}_PORT"] = urlsplit(ready[name]).port
-    for protocol in PORT_VARIABLES.keys() & ready["ports"].keys():
-        found[PORT_VARIABLES[protocol]] = ready["ports"][protocol][0]
+    for protocol in PROTOCOLS:
+        if ready.get(protocol.service):  # its first URL, even if that one has TLS
+            found[protocol.port_variable(False)] = urlsplit(ready[protocol.service]).port
+        for tls in (False, True):
+            if ports := ready["ports"].get(protocol.name_with(tls)):
+                found.setdefault(protocol.port_variable(tls), ports[0])
     return {name: str(value) for name, value in found.items() if value is not None}
 
 
-def _login(values: Mapping[str, Any]) -> tuple[str, str, str]:
+def _login(config: ServeConfig) -> tuple[str, str, str]:
     """Return the user, password and virtual host for the exported URLs."""
-    default = values["default-user"]
+    default = config.default_user
     if default is not None and not default.is_implicit:
         return default.name, default.password, default.vhost
     vhost = "/" if default is None else default.vhost
-    for account in accounts_of(values):
+    for account in config.accounts:
         if account.password is not None:
             permitted = list(account.permissions or [vhost])
             return account.name, account.password, vhost if vhost in permitted else permitted[0]

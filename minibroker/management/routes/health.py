@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from ...model.limits import is_node_connection_limit_reached
+from ...server.protocols import PROTOCOLS
 from ...server.tls import ServerContext
 from ..errors import bad_request
 from ..from_json import is_number
@@ -12,15 +13,7 @@ from ..request import ApiRequest, Handler, Resource, json_response
 
 OK = {"status": "ok"}
 SECONDS = {"days": 86_400, "weeks": 604_800, "months": 2_592_000, "years": 31_536_000}
-PROTOCOL_ALIASES = {
-    "amqp": "amqp091 amqp0-9-1 amqp0.9.1 amqp10 amqp1-0 amqp1.0",
-    "amqp/ssl": "amqps",
-    "mqtt": "mqtt311 mqtt3.1.1",
-    "mqtt/ssl": "mqtts",
-    "http": "http/api management ui",
-}
-"""Alternative names for the listener protocols."""
-PROTOCOLS = {other: name for name, others in PROTOCOL_ALIASES.items() for other in others.split()}
+ALIASES = {alias: name for each in PROTOCOLS for alias, name in each.aliases.items()}
 
 
 def _failed(reason: str, **more: object) -> object:
@@ -65,7 +58,7 @@ def _port(request: ApiRequest) -> object:
 def _protocol(request: ApiRequest) -> object:
     """Check that each protocol in a comma-separated list has a listener."""
     names = [each.strip().lower() for each in request.names["protocol"].split(",")]
-    wanted = [PROTOCOLS.get(name, name) for name in names]
+    wanted = [ALIASES.get(name, name) for name in names]
     protocols = sorted({listener.protocol for listener in request.broker._listeners})
     if missing := [each for each in wanted if each not in protocols]:
         return _failed("No active listener", missing=missing, protocols=protocols)

@@ -6,19 +6,12 @@ from functools import cache, partial
 from pathlib import Path
 
 from minibroker import Broker, ManualClock
-from minibroker.cli.accounts import accounts_of
-from minibroker.cli.listeners import Listeners
 from minibroker.cli.options import collect
 from minibroker.cli.rabbitmq_conf.terms import parse_file
 from minibroker.errors import CommandInvalid
 from minibroker.server.login import Authenticator
 from minibroker.server.sasl import LoginRefused, Peer
-from minibroker.server.settings import (
-    OptionError,
-    ServerSettings,
-    profile_of,
-    server_settings_of,
-)
+from minibroker.server.settings import OptionError, ServerSettings
 from minibroker.wire.amqp import encode_table
 
 from ..target import Target
@@ -83,19 +76,11 @@ SASL = [
 ]
 
 
-def use(values):
-    """Build the objects that `serve` derives from its options before it opens the broker."""
-    accounts_of(values)
-    Listeners(values)
-    profile_of(values)
-    server_settings_of(values)
-
-
 def read_files(files, config=""):
     with tempfile.TemporaryDirectory() as folder:
         for name, data in files.items():
             Path(folder, name).write_bytes(data)
-        use(collect({"config": str(Path(folder, config))}, {"X": "x"}))
+        collect({"config": str(Path(folder, config))}, {"X": "x"})
 
 
 def read_file(name, data):
@@ -117,7 +102,7 @@ def read_environment(data):
     lines = data.replace(b"\0", b"").decode(errors="surrogateescape").split("\n")
     environment = dict(line.partition("=")[::2] for line in lines)
     environment.pop("MINIBROKER_CONFIG", None)
-    use(collect({}, environment))
+    collect({}, environment)
 
 
 @cache

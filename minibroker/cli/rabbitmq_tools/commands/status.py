@@ -8,21 +8,19 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ....model.profile import DEFAULT, get_profile
+from ....server.protocols import PROTOCOLS
 from ....version import __version__
 from ..command import Command, Context, Requires
 from ..errors import NodeDown
 from ..plugin_table import with_dependencies
 
 PURPOSES = {
-    "amqp": "AMQP 0-9-1 and AMQP 1.0",
-    "amqp/ssl": "AMQP 0-9-1 and AMQP 1.0 over TLS",
-    "mqtt": "MQTT",
-    "mqtt/ssl": "MQTT over TLS",
-    "http": "HTTP API",
+    **{each.name: each.title for each in PROTOCOLS},
+    **{
+        each.name_with(True): f"{each.title} {'with' if each.carries else 'over'} TLS"
+        for each in PROTOCOLS
+    },
     "https": "HTTP API over TLS (HTTPS)",
-    "http/web-mqtt": "MQTT over WebSockets",
-    "https/web-mqtt": "MQTT over WebSockets with TLS",
-    "http/prometheus": "Prometheus exporter API over HTTP",
     "https/prometheus": "Prometheus exporter API over TLS (HTTPS)",
 }
 NONE = ("(none)",)

@@ -1,0 +1,107 @@
+"""Derives the list of listeners from the options and a RabbitMQ configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from ..server.protocols import AMQP, PROTOCOLS, ListenerProtocol
+from ..server.settings import LISTEN, OptionError
+from .config import ListenerConfig, Origin, TLSOptions
+from .ports import PortMap
+
+MAX_PORT = 65_535
+
+
+def from_table(
+    protocol: ListenerProtocol,
+    table: Mapping[str, Any],
+    origin: Origin = "option",
+    tls_origin: Origin | None = None,
+) -> ListenerConfig:
+    """Return the listener for the parsed keys of a `[[listen]]` table. Raises `OptionError`."""
+    if "unix" in table:
+        if len(table) > 1:
+            raise OptionError("[[listen]]: unix cannot be combined with other keys")
+        return ListenerConfig(protocol, "", 0, unix=table["unix"])
+    if "port" not in table:
+        raise OptionError("[[listen]]: either port or unix is required")
+    found = {name[4:]: table.get(name) for name in LISTEN if name.startswith("tls-")}
+    given = {name: value for name, value in found.items() if value is not None}
+    if "cert" not in given:
+        for name in filter(given.__contains__, ("key", "password", "ca", "depth", "ciphers")):
+            raise OptionError(f"--tls-{name} requires --tls-cert")
+    tls = TLSOptions(**given, origin=tls_origin or origin) if "cert" in given else None
+    return ListenerConfig(protocol, table.get("host", "localhost"), table["port"], tls, origin)
+
+
+class ListenerOptions:
+    """The options that describe listeners.
+
+    Args:
+        values: The parsed value of every option, by name.
+        origins: The origin of every option.
+        enabled: The protocols whose plugin is enabled, and for which no key sets an address.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[str, Any],
+        origins: Mapping[str, Origin],
+        enabled: set[ListenerProtocol],
+    ) -> None:
+        self._values, self._origins, self._enabled = values, origins, enabled
+        table = {name: values[name] for name in LISTEN if name != "unix"}
+        if origins["host"] != "option":
+            table["host"] = values["map-host"] or values["host"]
+        self._main = from_table(AMQP, table, origins["port"], origins["tls-cert"])
+        is_automatic = self._main.port == 0 and self._main.origin != "rabbitmq"
+        self.ports = PortMap(values["map-port"], values["map-host"], is_automatic)
+
+    def is_off(self, protocol: ListenerProtocol) -> bool:
+        """Return whether an option turns a service off, whatever RabbitMQ's files say."""
+        if protocol.is_default and protocol.is_http and self._values["no-management"]:
+            return True
+        switch = protocol.switch
+        return bool(switch and self._values[switch] is False and self._origins[switch] == "option")
+
+    def listeners(self, additional: list[ListenerConfig]) -> tuple[ListenerConfig, ...]:
+        """Return the options' listeners and the additional ones, on the ports of this machine."""
+        main = self.ports.apply(self._main, keep_host=True)
+        found = [main]
+        if self._values["unix"] is not None:
+            found.append(from_table(AMQP, {"unix": self._values["unix"]}))
+        for protocol in PROTOCOLS:
+            own = [] if protocol is AMQP else list(self._of_option(protocol, main.port))
+            own += [each for each in additional if each.protocol is protocol]
+            for each in map(self.ports.apply, own):
+                # Several addresses in a container may become the same one on this machine.
+                if not (self.ports.changes_hosts and each.port and each in found):
+                    found.append(each)
+        return tuple(found)
+
+    def _of_option(self, protocol: ListenerProtocol, amqp_port: int) -> Iterator[ListenerConfig]:
+        value, origin = self._values[protocol.option], self._origins[protocol.option]
+        if value is False or (
+            self.is_off(protocol) and (protocol.is_default or origin != "option")
+        ):
+            return
+        addresses = value if isinstance(value, list) else [value] if value else []
+        if not addresses and (protocol.is_default or protocol in self._enabled):
+            origin = "default" if protocol.is_default else "rabbitmq"
+            addresses = [(self._main.host, self._default_port(protocol, amqp_port))]
+        # `--mqtt` shares the TLS options of the AMQP port. RabbitMQ's plain listeners do not.
+        is_plain = protocol.is_http or origin == self._origins["tls-cert"] == "rabbitmq"
+        for host, port in addresses:
+            listener = ListenerConfig(protocol, host, port, origin=origin)
+            yield listener if is_plain else replace(listener, tls=self._main.tls)
+
+    def _default_port(self, protocol: ListenerProtocol, amqp_port: int) -> int:
+        """Return RabbitMQ's port. A default service keeps its distance from the AMQP port."""
+        if self.ports.is_mapped(protocol.port):
+            return protocol.port
+        if not protocol.is_default:
+            return protocol.port if self._main.port else 0
+        port = amqp_port + protocol.port - AMQP.port
+        return port if amqp_port and port <= MAX_PORT else 0
