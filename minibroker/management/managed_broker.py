@@ -210,8 +210,9 @@ class QueueContents(WaitingJobs, Protocol):
         origin: str | None,
         numbers: Iterable[int] | None,
         limit: int | None,
+        dry_run: bool,
     ) -> Moved:
-        """Move dead letters back to the queues that they came from."""
+        """Move dead letters back to the queues in which they failed."""
         ...
 
     def delete(self, queue: str, numbers: Iterable[int], *, vhost: str) -> Moved:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from ..model.dead_letter import origin_of
+from ..model.origin import origin_of
 from ..model.message import Message, parse_cc_bcc
 from ..model.vhost import VHost
 from ..server.amqp1.editing import with_edited_sections
@@ -35,10 +35,10 @@ NUMBER_TYPES = {
 def resend_target(message: Message, vhost: VHost | None = None) -> Row:
     """Return the default `exchange` and `routing_key` for a resend, and a dead letter's `queue`.
 
-    A dead letter goes to the queue where it first died, through the default exchange, so that no
+    A dead letter goes to the queue in which it failed, through the default exchange, so that no
     other queue receives it again. If `vhost` no longer has that queue, the original route applies.
     """
-    origin = origin_of(message)
+    origin = origin_of(message, vhost)
     if origin is None:
         return {"exchange": message.exchange, "routing_key": message.routing_key, "queue": None}
     if vhost is None or origin.queue in vhost.queues:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ..wire.properties import Properties
-from .dead_letter import Origin
+from .origin import Origin
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class PeekedMessage:
     it.
     """
     origin: Origin | None = None
-    """The queue and route from which the message was first dead-lettered."""
+    """The queue in which a dead letter failed, and the route by which it had entered it."""
     extra_keys: tuple[str, ...] = ()
     """The additional routing keys from the CC and BCC headers."""
     due_at: int | None = None
@@ -71,3 +71,5 @@ class Moved:
     """The number of messages that were processed successfully."""
     left: dict[str, int] = field(default_factory=dict)
     """The number of skipped messages, by reason."""
+    targets: dict[str, int] = field(default_factory=dict, compare=False)
+    """The number of messages that each queue received, by queue name."""

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Hashable, Iterable
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from ..common.unix_time import utc_datetime
-from ..common.worker_headers import is_delay_stage
 from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
@@ -37,7 +36,8 @@ forming a cycle: 12 such queues would make 100 million copies.
 """
 COPIES_PER_QUEUE = 10
 """Added to `COPY_LIMIT` for each queue of the virtual host, to allow for wide fanouts."""
-_CAUSED_BY_CONSUMER = frozenset({"rejected", "delivery_limit"})
+CAUSED_BY_CONSUMER = frozenset({"rejected", "delivery_limit"})
+"""The `x-death` reasons that show that a consumer has received the message."""
 _TOO_MANY_COPIES = "queues that dead-letter to each other made too many copies of the message"
 
 
@@ -206,7 +206,7 @@ class DeadLetters:
         self, message: Message, letter: ExtendedMessage, reason: str, count: int
     ) -> None:
         """Charge `count` copies of a message's dead letter against `COPY_LIMIT`."""
-        copies = None if reason in _CAUSED_BY_CONSUMER else message.copies
+        copies = None if reason in CAUSED_BY_CONSUMER else message.copies
         if copies is None and count > 1:
             copies = CopyCount(COPY_LIMIT + COPIES_PER_QUEUE * len(self.vhost.queues))
         if copies is not None:
@@ -215,7 +215,7 @@ class DeadLetters:
 
     def drop_if_excess_copy(self, queue: BaseQueue, message: Message, reason: str) -> bool:
         """Report a message as dropped if it has reached `COPY_LIMIT`, and return whether it has."""
-        if message.copies is None or message.copies.remaining > 0 or reason in _CAUSED_BY_CONSUMER:
+        if message.copies is None or message.copies.remaining > 0 or reason in CAUSED_BY_CONSUMER:
             return False
         if queue.observer is not None:
             queue.observer.on_dead_letter_dropped(message, _TOO_MANY_COPIES)
@@ -248,7 +248,7 @@ class DeadLetters:
     ) -> ExtendedMessage:
         if self.profile.x_death_as_table:
             headers = sorted_table(self._legacy_death_headers(message, queue.name, reason))
-            deaths = _read_deaths(headers["x-death"])
+            deaths = read_deaths(headers["x-death"])
         else:
             deaths = self._add_death(message, queue.name, reason)
             headers = self._get_headers(message, deaths)
@@ -269,7 +269,7 @@ class DeadLetters:
         """Return the message's death history with this death first."""
         before = message.deaths
         if not before and self.profile.continues_client_x_death:
-            before = _read_deaths(message.headers.get("x-death"))
+            before = read_deaths(message.headers.get("x-death"))
         for death in before if queue in self._death_queues(before) else ():
             if (death.queue, death.reason) == (queue, reason):
                 rest = tuple(other for other in before if other is not death)
@@ -324,7 +324,7 @@ class DeadLetters:
     def _new_headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
         headers: dict[str, FieldValue] = dict(message.headers)
         last = deaths[0]
-        continued = self.profile.continues_client_x_death and _read_deaths(headers.get("x-death"))
+        continued = self.profile.continues_client_x_death and read_deaths(headers.get("x-death"))
         if not message.deaths and not continued:
             _set_death_headers(headers, "first", last, last.exchange)
         if self.profile.last_death_headers:
@@ -346,33 +346,6 @@ def is_cycle(queue: str, deaths: tuple[Death, ...]) -> bool:
         if death.queue == queue:
             return True
     return False
-
-
-class Origin(NamedTuple):
-    """The queue, exchange and routing keys of a message before it was first dead-lettered."""
-
-    queue: str
-    exchange: str
-    """The exchange that the message was originally published to."""
-    routing_keys: tuple[str, ...]
-
-
-def origin_of(message: Message) -> Origin | None:
-    """Return the origin of a dead letter, or None if the message was never dead-lettered.
-
-    The stages of a job's delay do not count: a message that is sent straight to one is dropped.
-    """
-    deaths = [
-        death
-        for death in message.deaths or _read_deaths(message.headers.get("x-death"))
-        if not any(is_delay_stage(death.queue, key) for key in death.routing_keys)
-    ]
-    if not deaths:
-        return None
-    # A repeated death moves to the front, so only the headers identify the first one.
-    first = message.headers.get("x-first-death-queue"), message.headers.get("x-first-death-reason")
-    death = next((each for each in deaths if (each.queue, each.reason) == first), deaths[-1])
-    return Origin(death.queue, death.exchange, death.routing_keys)
 
 
 def strip_death_headers(headers: Table) -> dict[str, FieldValue]:
@@ -465,7 +438,7 @@ def _partition(keys: Iterable[str], selection: Iterable[str]) -> tuple[list[str]
     return selected, rest
 
 
-def _read_deaths(header: FieldValue) -> tuple[Death, ...]:
+def read_deaths(header: FieldValue) -> tuple[Death, ...]:
     """Parse an `x-death` header that a client may have written, skipping malformed rows."""
     if not isinstance(header, list):
         return ()

@@ -48,6 +48,7 @@ BODIES = {
     "/move": {"exchange": "amq.direct", **SELECTION},
     "/copy": {"to": "other", **SELECTION},
     "/requeue": SELECTION,
+    "/requeue-plan": SELECTION,
     "{queue}/delete": SELECTION,
     "/bulk-delete": {"users": ["ann"]},
     "/users/{user}": {

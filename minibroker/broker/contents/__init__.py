@@ -221,24 +221,28 @@ class Contents:
         origin: str | None = None,
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
+        dry_run: bool = False,
     ) -> Moved:
-        """Move dead-lettered messages back to the queue from which they were first dead-lettered.
+        """Move dead-lettered messages back to the queue in which they failed.
 
-        If that queue no longer exists, a message is republished with its original exchange and
-        routing keys. The `x-death` header is removed, and the headers `x-requeued-from` and
-        `x-requeue-count` record the requeue. Each message is moved atomically, as by `move`.
+        That is the last queue that dead-lettered a message after a rejection or at its delivery
+        limit, or else the work queue in which it expired or overflowed. If the queue no longer
+        exists or cannot be determined, the message stays. The `x-death` header is removed, and the
+        headers `x-requeued-from` and `x-requeue-count` record the requeue. Each message is moved
+        atomically, as by `move`.
 
         Args:
             queue: The dead-letter queue.
             vhost: The queue's virtual host.
-            origin: Only requeue messages that were first dead-lettered from this queue.
+            origin: Only requeue messages that failed in this queue.
             numbers: The numbers of the messages to requeue, as shown by `peek`. `None` requeues all
                 messages that are ready or held now.
             limit: Maximum number of messages to requeue.
+            dry_run: Return the expected result without moving any message.
 
         Returns:
-            A result whose `count` is the number of requeued messages, and whose `left` maps each
-            reason for skipping messages to their number.
+            A result whose `count` is the number of requeued messages. Its `targets` maps each
+            queue, and its `left` each reason for skipping messages, to their number.
 
         Raises:
             ValueError: `limit` is less than 1.
@@ -246,7 +250,7 @@ class Contents:
             NotImplementedByBroker: The queue is a stream.
         """
         target = partial(to_origin, self._vhost(vhost), queue, origin)
-        return self._move(vhost, queue, target, numbers, limit)
+        return self._move(vhost, queue, target, numbers, limit, dry_run=dry_run)
 
     def delete(self, queue: str, numbers: Iterable[int], *, vhost: str = "/") -> Moved:
         """Delete selected ready messages, without dead-lettering them.
@@ -360,14 +364,16 @@ class Contents:
             host.declarations.any_queue(to)
             return partial(to_queue, host, to)
 
-    def _move(
+    def _move(  # noqa: PLR0913 -- selects the messages, their target and the mode
         self,
         vhost: str,
         name: str,
         target: MoveTarget | None,
         numbers: Iterable[int] | None,
         limit: int | None,
+        *,
         keep_source: bool = False,
+        dry_run: bool = False,
     ) -> Moved:
         host = self._vhost(vhost)
         if limit is not None and limit < 1:
@@ -380,6 +386,7 @@ class Contents:
                     "copy them instead"
                 )
             move = Move(host, queue, target, numbers, limit, keep_source)
+            move.dry_run = dry_run
 
         def is_over() -> bool:
             self._ensure_open()
@@ -390,13 +397,13 @@ class Contents:
             uses_reserve = host.flow_control.is_disk_full and not (
                 keep_source or (host.journal is not None and host.journal.committer.failed)
             )
-            if DISK in (host.flow_control.blocked_reason or "") and not uses_reserve:
+            if DISK in (host.flow_control.blocked_reason or "") and not (uses_reserve or dry_run):
                 host.flow_control.wait(None, is_over)
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
         run_in_slices(host.lock, step, self._between_slices)
-        if move.moved.count and host.journal is not None:
+        if move.moved.count and not dry_run and host.journal is not None:
             host.journal.committer.wait()
         return move.moved
 

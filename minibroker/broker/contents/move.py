@@ -17,7 +17,7 @@ from ...model.journal import has_space_to_copy
 from ...model.queues import BaseQueue
 from ...model.queues.browsing import BEGINNING, BrowsedEntry, browse_up_to, find, last_number
 from ...model.vhost import VHost
-from .targets import NOT_SELECTED, MoveTarget
+from .targets import NOT_SELECTED, MoveTarget, PlannedMove
 
 BATCH_SIZE = 16
 """The number of messages moved per step. Between steps, the lock may be released."""
@@ -49,6 +49,8 @@ class Move:
         self.numbers = None if numbers is None else deque(dict.fromkeys(numbers))
         self.limit = limit
         self.keep_source = keep_source
+        self.dry_run = False
+        """Whether the messages are only counted."""
         self.moved = Moved()
         self._since = BEGINNING
         self._last = last_number(queue)
@@ -105,6 +107,9 @@ class Move:
         if planned is not None and not has_space_to_copy(self.vhost.journal, message):
             self._record_skip("the disk is full")
             return
+        if self.dry_run:
+            self._record(planned)
+            return
         entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
         if entry is None:
             return  # It was dropped to make room for a message that was moved earlier.
@@ -117,7 +122,13 @@ class Move:
         if not self.keep_source:
             queue.settle(entry)
             self.vhost.dead_letters.flush()
-        self.moved.count += 1
+        self._record(planned)
+
+    def _record(self, planned: PlannedMove | None) -> None:
+        moved = self.moved
+        moved.count += 1
+        for queue in () if planned is None else planned.queues:
+            moved.targets[queue.name] = moved.targets.get(queue.name, 0) + 1
 
     def _record_skip(self, reason: str) -> None:
         left = self.moved.left

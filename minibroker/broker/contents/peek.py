@@ -15,7 +15,7 @@ from typing import TypeAlias
 from ...common.real_time import monotonic
 from ...common.time_slices import PAUSE
 from ...model.contents import Peek, PeekedMessage
-from ...model.dead_letter import origin_of
+from ...model.origin import origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Stream
@@ -155,7 +155,7 @@ def _peeked(queue: BaseQueue, seen: BrowsedEntry, truncate: int | None, now: int
         due_in=None if seen.due is None else seen.due - now,
         age=-left if in_stream and left is not None else None,
         consumer=None if consumer is None else consumer.tag,
-        origin=origin_of(message),
+        origin=origin_of(message, queue.vhost),
         extra_keys=message.extra_keys,
     )
 
@@ -171,7 +171,7 @@ def delayed_messages(
             "held",
             *_message_fields(message, truncate),
             due_in=due - vhost.now(),
-            origin=origin_of(message),
+            origin=origin_of(message, vhost),
             extra_keys=message.extra_keys,
         )
         yield Cursor(due, arrival), peeked

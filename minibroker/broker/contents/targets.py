@@ -10,7 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from ...model.dead_letter import origin_of, strip_death_headers
+from ...model.dead_letter import strip_death_headers
+from ...model.origin import possible_origins
 from ...model.exchanges import Exchange
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
 from ...model.queues import BaseQueue
@@ -95,20 +96,27 @@ def to_exchange(
 def to_origin(
     vhost: VHost, source: str, only: str | None, message: Message
 ) -> PlannedMove | SkipReason:
-    """Plan to return a dead-lettered message to the queue from which it was first dead-lettered.
+    """Plan to return a dead-lettered message to the queue in which it failed.
 
-    If that queue no longer exists, the message is routed with its original exchange and routing
-    keys. Its death history is removed, because consumers use it to count attempts, and headers
-    record that it was requeued from `source`. If `only` is given, messages from other origin queues
-    are not selected.
+    Its death history is removed, because consumers use it to count attempts, and headers record
+    that it was requeued from `source`. If `only` is given, messages from other origin queues are
+    not selected.
     """
-    origin = origin_of(message)
-    if only is not None and (origin is None or origin.queue != only):
-        return NOT_SELECTED
-    if origin is None:
-        return "the message was never dead-lettered, so its origin is unknown"
+    origins = [each for each in possible_origins(message, vhost) if only in {None, each.queue}]
+    if not origins:
+        unknown = "the message was never dead-lettered, so its origin is unknown"
+        return unknown if only is None else NOT_SELECTED
+    if len(names := dict.fromkeys(f"'{each.queue}'" for each in origins)) > 1:
+        return (
+            f"the message may have failed in {' or '.join(names)}, none of which has had a "
+            "consumer; name the queue with --from (`origin` in the API), or move the message"
+        )
+    origin = origins[0]
     if origin.queue == source:
-        return "the message was first dead-lettered from this queue"
+        return "the message failed in this queue"
+    queue = vhost.queues.get(origin.queue)
+    if queue is None:
+        return f"queue '{origin.queue}' no longer exists; declare it again, or move the message"
     headers = strip_death_headers(message.headers)
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
@@ -116,13 +124,7 @@ def to_origin(
     properties = message.properties.replace(headers=sorted_table(headers))
     keys = origin.routing_keys or (message.routing_key,)
     sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
-    queue = vhost.queues.get(origin.queue)
-    if queue is not None:
-        return _plan_direct(vhost, sent, queue)
-    planned = _plan_routed(vhost, sent)
-    if isinstance(planned, PlannedMove):
-        return planned
-    return f"queue '{origin.queue}' no longer exists, and {planned}"
+    return _plan_direct(vhost, sent, queue)
 
 
 def _readdress(

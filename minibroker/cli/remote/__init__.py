@@ -26,7 +26,7 @@ COMMANDS = {
     "publish": "publish a message",
     "move": "move messages to another queue or to an exchange",
     "copy": "copy messages to another queue or to an exchange (also works for streams)",
-    "requeue": "return dead-lettered messages to their original queue",
+    "requeue": "return dead-lettered messages to the queue in which they failed",
     "purge": "delete all ready messages from a queue",
     "delayed": "list the jobs that were sent to a queue with a delay, and their due times",
     "cancel": "remove a delayed or waiting job by its message ID",

@@ -49,6 +49,8 @@ class Api(HttpApi):
     """The HTTP API at a given URL, or at the URL in `MINIBROKER_URL`."""
 
     _failures = (*HttpApi._failures, LogError)
+    is_backend = False
+    """Whether the URL is a backend's, which has no virtual hosts and counts reads as deliveries."""
     missing_queue_text = (
         "queue {name!r} does not exist in vhost {vhost!r}, so the message was dropped. "
         "Create it with `minibroker declare queue`."

@@ -25,7 +25,7 @@ from .api import (
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_cancel, run_delayed
 from .lists import LISTS, run_list, run_status
-from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_transfer
+from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_requeue, run_transfer
 from .objects import OBJECTS, run_close, run_declare, run_delete
 from .tail import OUTCOMES, run_tail
 
@@ -228,9 +228,12 @@ def _move(parser: ArgumentParser) -> None:
 
 def _requeue(parser: ArgumentParser) -> None:
     _queue(parser)
-    about = "only messages that were first dead-lettered from this queue"
+    about = "only messages that failed in this queue"
     add_name(parser, "queues", "--from", dest="origin", metavar="QUEUE", help=about)
     _add_selection(parser)
+    parser.add_argument(
+        "--dry-run", action="store_true", help="only show the target queues, with their counts"
+    )
 
 
 def _add_selection(parser: ArgumentParser) -> None:
@@ -275,7 +278,7 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
     "publish": (run_publish, _publish),
     "move": (run_transfer, _move),
     "copy": (run_transfer, _move),
-    "requeue": (run_transfer, _requeue),
+    "requeue": (run_requeue, _requeue),
     "purge": (run_purge, _queue),
     "delayed": (run_delayed, _delayed),
     "cancel": (run_cancel, _cancel),

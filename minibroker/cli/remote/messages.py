@@ -7,6 +7,7 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 from ...common.advice import list_choices
@@ -15,7 +16,7 @@ from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotFound, RequestRejected
 from .objects import json_pairs, string_pairs
-from .text import as_text, print_json, table, terminal_width
+from .text import as_text, counts_by_queue, print_json, requeue_plan, table, terminal_width
 
 PREVIEW_BYTES = 500
 """Number of body bytes to request for a one-line preview."""
@@ -233,20 +234,39 @@ def run_delete_messages(api: Api, options: Namespace) -> int:
     return _change_messages(api, options, "delete", {"numbers": options.numbers}, "deleted")
 
 
-PAST_TENSE = {"move": "moved", "copy": "copied", "requeue": "requeued"}
-
-
 def run_transfer(api: Api, options: Namespace) -> int:
-    """Move or copy messages, or requeue dead-lettered messages."""
-    body = {"numbers": options.numbers, "limit": options.limit}
-    if options.command == "requeue":
-        body["origin"] = options.origin
-    elif (options.to is None) == (options.exchange is None):
+    """Move or copy messages."""
+    if (options.to is None) == (options.exchange is None):
         raise ValueError("specify exactly one target: a queue or --exchange")
-    else:
-        body |= {"to": options.to, "exchange": options.exchange, "routing_key": options.key}
-    body = {name: value for name, value in body.items() if value is not None}
-    return _change_messages(api, options, options.command, body, PAST_TENSE[options.command])
+    body = _selection(options, to=options.to, exchange=options.exchange, routing_key=options.key)
+    done = "moved" if options.command == "move" else "copied"
+    return _change_messages(api, options, options.command, body, done)
+
+
+def run_requeue(api: Api, options: Namespace) -> int:
+    """Name the queues in which dead letters failed, and return the messages to them."""
+    body, path = _selection(options, origin=options.origin), ("queues", options.vhost, options.name)
+    plan = None
+    if options.dry_run or not api.is_backend:  # a backend names the targets as it reads a batch
+        with suppress(NotFound):
+            plan = api.request("POST", *path, "requeue-plan", body=body, timeout=None)
+    if not options.dry_run:
+        if plan and plan["targets"]:
+            print(requeue_plan(_targets(plan)), file=sys.stderr)
+        return _change_messages(api, options, "requeue", body, "requeued")
+    if plan is None:
+        api.get(*path)  # raises if the queue is missing
+        raise RequestRejected(f"{api.address} is RabbitMQ or an older MiniBroker, without --dry-run")
+    return _print_result(options, plan, "to be requeued")
+
+
+def _selection(options: Namespace, **fields: str | None) -> dict[str, Any]:
+    body = {"numbers": options.numbers, "limit": options.limit, **fields}
+    return {name: value for name, value in body.items() if value is not None}
+
+
+def _targets(result: Any) -> list[tuple[str, int]]:
+    return [(each["queue"], each["count"]) for each in result.get("targets", ())]
 
 
 def _change_messages(
@@ -263,11 +283,16 @@ def _change_messages(
         if "exchange" in body:
             api.get("exchanges", vhost, body["exchange"] or "amq.default")
         found = rabbitmq.move_with_shovel(api, vhost, options.name, verb, body)
+    return _print_result(options, found, done)
+
+
+def _print_result(options: Namespace, found: Any, done: str) -> int:
     if options.json:
         print_json(found)
     else:
         uncounted = "not all" if found["left"] else "all"
-        print(f"{uncounted if found['count'] is None else found['count']} {done}")
+        total = f"{uncounted if found['count'] is None else found['count']} {done}"
+        print(f"{total}: {counts_by_queue(targets)}" if (targets := _targets(found)) else total)
         for each in found["left"]:
             print(f"{each['count']} not {done}: {printable(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

@@ -97,6 +97,16 @@ def terminal_width() -> int | None:
         return None
 
 
+def counts_by_queue(counts: Iterable[tuple[str, int]]) -> str:
+    """Format the number of messages for each target queue, as in "2 to jobs, 1 to mail"."""
+    return ", ".join(f"{count} to {printable(queue)}" for queue, count in counts)
+
+
+def requeue_plan(counts: Iterable[tuple[str, int]]) -> str:
+    """Return the line that names the target queues before messages are requeued."""
+    return f"requeueing {counts_by_queue(counts)}"
+
+
 def print_warnings(warnings: Iterable[str | None]) -> None:
     """Print the broker's warnings to standard error, skipping `None`."""
     for warning in filter(None, warnings):

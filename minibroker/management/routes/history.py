@@ -229,13 +229,13 @@ def _details(request: ApiRequest) -> object:
 
 
 def _resend_target(journey: Journey) -> Row:
-    """Return the queue where the message first died, or else its exchange and routing key."""
+    """Return the queue in which the message failed, or else its exchange and routing key."""
     letters = [
         each
         for each in journey.trails
         if each.copy or (each.death and not ends_retry_delay(each.death))
     ]
-    trail = min(letters, key=lambda it: it.number, default=journey.first)
+    trail = max(letters, key=lambda it: it.number, default=journey.first)
     if trail.copy is not None:
         queue = trail.copy.queue
         if queue in journey.viewer.vhost.queues:

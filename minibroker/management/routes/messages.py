@@ -280,15 +280,18 @@ def _send(request: ApiRequest, copy: bool) -> object:
     _ensure_access(request, "read", "queue", queue)
     _ensure_access(request, "write", "exchange", target["exchange"] or "")
     send = contents.copy if copy else contents.move
-    return _result_row(send(queue, **target, **_selection(request)))
+    return result_row(send(queue, **target, **_selection(request)))
 
 
-def _requeue(request: ApiRequest) -> object:
+def _requeue(request: ApiRequest, dry_run: bool) -> object:
     queue = request.queue().name
     _ensure_access(request, "read", "queue", queue)
     _ensure_access(request, "write", "exchange", "")
     origin = request.body.text("origin", None)
-    return _result_row(request.broker.contents.requeue(queue, origin=origin, **_selection(request)))
+    contents = request.broker.contents
+    return requeue_row(
+        contents.requeue(queue, origin=origin, dry_run=dry_run, **_selection(request))
+    )
 
 
 def _delete(request: ApiRequest) -> object:
@@ -296,7 +299,7 @@ def _delete(request: ApiRequest) -> object:
     if numbers is None:
         raise bad_request("numbers is required; to delete all messages, use DELETE …/contents")
     _ensure_access(request, "read", "queue", queue)
-    return _result_row(request.broker.contents.delete(queue, numbers, vhost=request.names["vhost"]))
+    return result_row(request.broker.contents.delete(queue, numbers, vhost=request.names["vhost"]))
 
 
 def _selection(request: ApiRequest) -> dict[str, Any]:
@@ -310,7 +313,14 @@ def _selection(request: ApiRequest) -> dict[str, Any]:
     return {"vhost": request.names["vhost"], "numbers": numbers, "limit": limit}
 
 
-def _result_row(moved: Moved) -> Row:
+def requeue_row(moved: Moved) -> Row:
+    """Return the JSON representation of a requeue's result, which names the target queues."""
+    targets = [{"queue": name, "count": count} for name, count in sorted(moved.targets.items())]
+    return result_row(moved) | {"targets": targets}
+
+
+def result_row(moved: Moved) -> Row:
+    """Return the JSON representation of the result of a move, copy or delete."""
     left = [{"reason": why, "count": count} for why, count in moved.left.items()]
     return {"count": moved.count, "left": left}
 
@@ -336,7 +346,9 @@ RESOURCES = (
     Resource("/queues/{vhost}/{queue}/resend", {"POST": _resend}),
     Resource("/queues/{vhost}/{queue}/move", {"POST": partial(_send, copy=False)}),
     Resource("/queues/{vhost}/{queue}/copy", {"POST": partial(_send, copy=True)}),
-    Resource("/queues/{vhost}/{queue}/requeue", {"POST": _requeue}),
+    Resource("/queues/{vhost}/{queue}/requeue", {"POST": partial(_requeue, dry_run=False)}),
+    # Not a field of `requeue`, which an older broker would ignore.
+    Resource("/queues/{vhost}/{queue}/requeue-plan", {"POST": partial(_requeue, dry_run=True)}),
     Resource("/queues/{vhost}/{queue}/delete", {"POST": _delete}),
     Resource("/queues/{vhost}/{queue}/delayed", {"POST": _delayed_jobs}),
     Resource("/queues/{vhost}/{queue}/cancel", {"POST": _cancel_job}),

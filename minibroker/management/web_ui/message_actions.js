@@ -1,12 +1,13 @@
 // The actions on a queue's messages: copy, move, requeue, delete and purge.
 
 import { call } from "./api.js";
-import { button, confirm, dialogForm } from "./components.js";
+import { button, callout, confirm, dialogForm, nameText, table } from "./components.js";
 import { count, h } from "./dom.js";
 
-function resultText({ count: done, left = [] }, pastTense) {
+function resultText({ count: done, left = [], targets = [] }, pastTense) {
   const rest = left.map((each) => `${each.count} (${each.reason})`).join("; ");
-  return `${count(done, "message")} ${pastTense}.${rest ? ` Not ${pastTense}: ${rest}.` : ""}`;
+  const queues = targets.map((each) => `${each.count} to ${each.queue}`).join(", ");
+  return `${count(done, "message")} ${pastTense}${queues && `: ${queues}`}.${rest ? ` Not ${pastTense}: ${rest}.` : ""}`;
 }
 
 export class MessageActions {
@@ -24,7 +25,7 @@ export class MessageActions {
     const ask = async () => {
       const numbers = this.selected.size ? [...this.selected] : undefined;
       const amount = numbers ? count(numbers.length, "message") : `all ${count(movable(await call("GET", this.apiPath)), "message")}`;
-      if (!document.querySelector("dialog[open]")) question(amount, numbers); // ignore a double click
+      if (!document.querySelector("dialog[open]")) await question(amount, numbers); // ignore a double click
     };
     return button(title, () => ask().catch((error) => this.page.notify(error.message, "bad")), kind);
   }
@@ -66,9 +67,27 @@ export class MessageActions {
     });
   }
 
-  requeue(amount, numbers) {
-    const title = `Requeue ${amount} to the original queue?`;
-    dialogForm({ title, fields: [], action: "Requeue", act: () => this.act("requeue", "requeued", { numbers }) });
+  async requeue(amount, numbers) {
+    // An older broker has no plan. If the queue is missing instead, the requeue reports that.
+    const plan = await call("POST", `${this.apiPath}/requeue-plan`, { numbers }).catch((error) => {
+      if (error.status !== 404) throw error;
+    });
+    if (document.querySelector("dialog[open]")) return; // a double click
+    const columns = [
+      { title: "Target queue", cell: (each) => nameText(each.queue) },
+      { title: "Messages", number: true, cell: (each) => each.count },
+    ];
+    dialogForm({
+      title: `Requeue ${amount} from ${this.queue}?`,
+      text: plan ? "Each message returns to the queue in which it failed." : "This version of the broker returns each message to the first queue that dead-lettered it.",
+      details: plan && [
+        table({ label: "Target queues", columns, rows: plan.targets, empty: "No message can be requeued." }),
+        plan.left.map((each) => callout("warn", `${count(each.count, "message")} will stay: ${each.reason}.`)),
+      ],
+      fields: [],
+      action: "Requeue",
+      act: () => this.act("requeue", "requeued", { numbers }),
+    });
   }
 
   checkbox({ number }) {

@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { hasWholePayload } from "./bodies.js";
 import { dialogForm, readTable, writeTable } from "./components.js";
 import { exchangeName, size } from "./dom.js";
-import { editableHeaders, headersOf, propertiesOf } from "./headers.js";
+import { editableHeaders, propertiesOf } from "./headers.js";
 import { stringifyJson } from "./json.js";
 import { PROPERTIES, TABLE_HINT, publish, readProperties } from "./publishing.js";
 
@@ -28,7 +28,7 @@ function propertiesText(message) {
 }
 
 function formFields(target, body, headers, properties) {
-  const origin = target.queue && `This dead letter first died in queue ${target.queue}.`;
+  const origin = target.queue && `This dead letter failed in queue ${target.queue}.`;
   return [
     { name: "exchange", title: "Exchange", value: target.exchange, half: true, hint: "Empty for the default exchange, which routes by queue name" },
     { name: "key", title: "Routing key", value: target.routing_key, half: true, hint: origin },
@@ -90,17 +90,10 @@ export function republishObstacle(message) {
   return `This message cannot be resent from here, because RabbitMQ's HTTP API cannot reproduce the null or binary value of “${name}”.`;
 }
 
-function republishTarget(message) {
-  const deaths = headersOf(message).find((each) => each.name === "x-death")?.value;
-  const queue = propertiesOf(message).headers?.["x-first-death-queue"] ?? (Array.isArray(deaths) ? deaths.at(-1)?.queue : null);
-  return typeof queue === "string" ? { exchange: "", routing_key: queue, queue } : { exchange: message.exchange, routing_key: message.routing_key };
-}
-
 // Opens the dialog for a message from RabbitMQ's API, for which `republishObstacle` returned null.
 export function republishForm(page, vhost, message) {
-  const { payload, payload_encoding: encoding } = message;
+  const { payload, payload_encoding: encoding, resend_target: target } = message;
   const headers = writeTable(propertiesOf(message).headers ?? {});
-  const target = republishTarget(message);
   dialogForm({
     title: "Edit and resend",
     text:

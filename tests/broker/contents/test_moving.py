@@ -260,7 +260,7 @@ def test_a_stream_that_grows_meanwhile_is_copied_once(broker: Broker, channel: C
     assert bodies(broker, "to") == [str(number) for number in range(20)]
 
 
-def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
+def test_requeue_returns_dead_letters_to_their_queue_without_x_death(
     broker: Broker, letters: Channel
 ) -> None:
     letters.bind_queue("work", "amq.topic", "orders.*")
@@ -304,28 +304,7 @@ def test_origin_selects_the_dead_letters_of_one_queue(broker: Broker, letters: C
     assert [len(bodies(broker, name)) for name in ("work", "other", "dead")] == [0, 2, 2]
 
 
-@pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
-def test_requeue_uses_the_first_death_after_a_retry_cycle(
-    make_broker: Callable[..., Broker], clock: ManualClock, profile: str
-) -> None:
-    broker = make_broker(profile=profile)
-    channel = broker.connect().channel()
-    to_retry = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "retry"}
-    to_work = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work"}
-    channel.declare_queue("work", arguments=to_retry)
-    channel.declare_queue("retry", arguments={"x-message-ttl": 1000, **to_work})
-    channel.declare_queue("parked")
-    channel.publish("", "work", b"1")
-    for _ in range(3):
-        reject_all(channel)
-        clock.advance("1s")
-    reject_all(channel)
-    assert broker.contents.move("retry", "parked").count == 1
-    assert broker.contents.requeue("parked").count == 1
-    assert bodies(broker, "work") == ["1"]
-
-
-def test_dead_letters_of_a_deleted_queue_use_their_original_route(
+def test_dead_letters_of_a_deleted_queue_are_not_routed_to_other_queues(
     broker: Broker, letters: Channel
 ) -> None:
     letters.bind_queue("work", "amq.direct", "k")
@@ -337,11 +316,9 @@ def test_dead_letters_of_a_deleted_queue_use_their_original_route(
     letters.bind_queue("work2", "amq.direct", "k")
     letters.publish("", "dead", b"3")
     moved = broker.contents.requeue("dead")
-    assert bodies(broker, "work2") == ["1"]
-    assert moved.count == 1
+    assert (moved.count, bodies(broker, "work2")) == (0, [])
     assert moved.left == {
-        "queue 'work' no longer exists, and the default exchange has no queue for the routing "
-        "key 'work'": 1,
+        "queue 'work' no longer exists; declare it again, or move the message": 2,
         "the message was never dead-lettered, so its origin is unknown": 1,
     }
 

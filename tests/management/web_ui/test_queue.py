@@ -11,7 +11,7 @@ import lz4.frame
 import msgpack
 import pytest
 
-from minibroker import Broker
+from minibroker import Broker, Properties
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -122,14 +122,19 @@ def test_a_dead_lettered_message_shows_its_history_and_can_be_requeued(
     channel.declare_queue("dead")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("jobs", arguments=arguments)
-    publish("jobs", b"poison")
+    channel.declare_queue("later", arguments=arguments | {"x-dead-letter-routing-key": "jobs"})
+    channel.publish("", "later", b"poison", Properties(expiration="0"))
     channel.reject(channel.get("jobs").entry.tag, requeue=False)
+    publish("dead", b"stray")
     page = open_page(f"{url}/#/queues/%2F/dead")
-    page.get_by_role("button", name="Open message").click()
+    page.get_by_role("button", name="Open message").first.click()
     expect(page.locator(".deaths")).to_contain_text("Rejected by a consumer of jobs")
     page.get_by_role("button", name="Requeue").click()
-    page.get_by_role("dialog").get_by_role("button", name="Requeue").click()
-    expect(page.get_by_text("1 message requeued.")).to_be_visible()
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_role("cell")).to_have_text(["jobs", "1"])
+    expect(dialog).to_contain_text("1 message will stay: the message was never dead-lettered")
+    dialog.get_by_role("button", name="Requeue").click()
+    expect(page.get_by_text("1 message requeued: 1 to jobs.")).to_be_visible()
     assert channel.get("jobs").entry.message.body == b"poison"
 
 

@@ -121,7 +121,7 @@ class Scan:
             self._held.remove(entry)
         return is_overdue
 
-    def move(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> list[str]:
+    def move(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> dict[RemoteEntry, str]:
         """Store the copies of each message, then ack the messages whose copies are all stored.
 
         Returns:
@@ -135,9 +135,11 @@ class Scan:
             for entry in stored:
                 remote.leases.held.pop(id(entry.lease), None)
         leases = [entry.lease for entry in stored if not entry.lost]
-        acked = len(leases) - len(remote.calls.call(remote.driver.ack, leases)) if leases else 0
+        expired = set(map(id, remote.calls.call(remote.driver.ack, leases) if leases else ()))
         duplicate = "the lease expired during the move, so the message is in both queues"
-        return [*failures.values(), *[duplicate] * (len(stored) - acked)]
+        return failures | {
+            entry: duplicate for entry in stored if entry.lost or id(entry.lease) in expired
+        }
 
     def _store(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> dict[RemoteEntry, str]:
         # Not through the write batch: after a topology change, it would route each message again

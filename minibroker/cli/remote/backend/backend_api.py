@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import warnings
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 from minibroker_client import exceptions
@@ -41,6 +42,7 @@ UNSUPPORTED_FLAGS = {
 class BackendApi(Api):
     """Stands in for a broker's HTTP API. Each request has its own client connection."""
 
+    is_backend = True
     missing_queue_text = (
         "queue {name!r} does not exist, so the message was dropped; " + NAMESPACE_HINT
     )
@@ -162,5 +164,12 @@ def _purge(session: Session, name: str, _body: Row) -> Row:
     return {"count": session.queue(name).purge()}
 
 
-ACTIONS = {"peek": peek, "move": move, "requeue": requeue, "publish": _publish, "contents": _purge}
+ACTIONS: dict[str, Callable[[Session, str, Row], Row]] = {
+    "peek": peek,
+    "move": move,
+    "requeue": requeue,
+    "requeue-plan": partial(requeue, dry_run=True),
+    "publish": _publish,
+    "contents": _purge,
+}
 """The handler for the last segment of each request's path."""

@@ -10,9 +10,10 @@ import signal
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
+from itertools import chain
 
 from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.core.scan import Scan
@@ -24,10 +25,13 @@ from ....broker.contents.move import MAX_REASONS
 from ....errors import PreconditionFailed
 from ....management.request import DEFAULT_EXCHANGE
 from ....management.to_json import Row
-from ....model.dead_letter import origin_of
+from ....management.routes.messages import requeue_row, result_row
+from ....model.contents import Moved
+from ....model.origin import possible_origins
 from ....model.declare import check_name
 from ....model.message import ExtendedMessage, Message, build_message
 from ..api import RequestRejected
+from ..text import requeue_plan
 from .session import Session, notice
 
 
@@ -46,7 +50,7 @@ def move(session: Session, source: str, body: Row) -> Row:
         target = _exchange_target(session, "", session.queue(body["to"]).name)
     else:
         target = partial(targets.to_queue, vhost, session.queue(body["to"]).name)
-    return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
+    return result_row(Transfer(session, target).run(source, body.get("limit", sys.maxsize)))
 
 
 def _exchange_target(session: Session, exchange: str, key: str | None) -> targets.MoveTarget:
@@ -68,29 +72,48 @@ def _exchange_target(session: Session, exchange: str, key: str | None) -> target
     return target
 
 
-def requeue(session: Session, source: str, body: Row) -> Row:
-    """Return dead letters to their first queue, as the broker's `requeue` endpoint does."""
+def requeue(session: Session, source: str, body: Row, dry_run: bool = False) -> Row:
+    """Return dead letters to the queues in which they failed, as the broker's `requeue` does."""
     load_queue = lru_cache(session.find)
+    named: set[str] = set()
 
     def target(message: Message) -> targets.PlannedMove | targets.SkipReason:
-        if (origin := origin_of(message)) is not None:
+        for origin in possible_origins(message, session.vhost):
             load_queue(origin.queue)
         return targets.to_origin(session.vhost, source, body.get("origin"), message)
 
-    return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
+    def announce(batch: Counter[str]) -> None:
+        if not dry_run and batch.keys() - named:
+            named.update(batch)
+            print(requeue_plan(sorted(batch.items())), file=sys.stderr)
+
+    transfer = Transfer(session, target, announce, dry_run)
+    return requeue_row(transfer.run(source, body.get("limit", sys.maxsize)))
 
 
 class Transfer:
-    """One move or requeue operation."""
+    """One move or requeue operation.
 
-    def __init__(self, session: Session, target: targets.MoveTarget) -> None:
+    `announce` receives the number of messages for each target queue before a batch is moved.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        target: targets.MoveTarget,
+        announce: Callable[[Counter[str]], None] = lambda _: None,
+        dry_run: bool = False,
+    ) -> None:
         self._session = session
         self._target = target
+        self._announce = announce
+        self._dry_run = dry_run
         self._moved = self._overdue = 0
         self._left: Counter[str] = Counter()
+        self._received: Counter[str] = Counter()
 
-    def run(self, source: str, limit: int) -> Row:
-        """Move up to `limit` messages, and return the result in the HTTP API's format."""
+    def run(self, source: str, limit: int) -> Moved:
+        """Move up to `limit` messages."""
         if limit < 1:
             raise RequestRejected(f"limit must be at least 1, not {limit}")
         with (
@@ -101,7 +124,10 @@ class Transfer:
                 while not interrupted.is_set() and (batch := scan.next_batch(limit - self._moved)):
                     self._move_batch(scan, batch)
             except BaseException:
-                notice(f"stopped after {self._moved} messages; the next ones may be in both queues")
+                if not self._dry_run:
+                    notice(
+                        f"stopped after {self._moved} messages; the next ones may be in both queues"
+                    )
                 raise
             if self._moved < limit:
                 self._report_remaining(scan, interrupted.is_set())
@@ -109,25 +135,29 @@ class Transfer:
                 notice(f"{scan.held} fetched but left in {source!r}, which counts as a delivery")
         if self._overdue:
             notice(f"{self._overdue} dead-lettered or dropped: expired, or over the delivery limit")
-        left = [{"reason": reason, "count": count} for reason, count in self._left.items()]
-        return {"count": self._moved, "left": left}
+        return Moved(self._moved, dict(self._left), dict(self._received))
 
     def _move_batch(self, scan: Scan, batch: list[RemoteEntry]) -> None:
         copies: dict[RemoteEntry, list[Outgoing]] = {}
+        queues: dict[RemoteEntry, list[str]] = {}
         for entry in batch:
-            if scan.drop_if_overdue(entry):
+            if not self._dry_run and scan.drop_if_overdue(entry):
                 self._overdue += 1
-            elif isinstance(routed := self._route(entry.lease.message), list):
-                copies[entry] = routed
+            elif not isinstance(routed := self._route(entry.lease.message), str):
+                queues[entry], copies[entry] = routed
             elif routed != targets.NOT_SELECTED:
                 self._record_skip(routed)
-        failures = scan.move(copies)
-        self._moved += len(copies) - len(failures)
-        for reason in failures:
-            self._record_skip(reason)
+        self._announce(Counter(chain(*queues.values())))
+        failures = {} if self._dry_run else scan.move(copies)
+        for entry, names in queues.items():
+            if entry in failures:
+                self._record_skip(failures[entry])
+            else:
+                self._moved += 1
+                self._received.update(names)
 
-    def _route(self, message: Message) -> list[Outgoing] | targets.SkipReason:
-        """Return a message's copy for each destination queue, without storing it."""
+    def _route(self, message: Message) -> tuple[list[str], list[Outgoing]] | targets.SkipReason:
+        """Return a message's destination queues and its copies, without storing them."""
         fields = message.exchange, message.routing_key, message.properties, message.body
         with suppress(PreconditionFailed):  # another program may have stored an invalid TTL
             message = build_message(*fields)
@@ -141,7 +171,7 @@ class Transfer:
             copies = remote.writes.puts[first:]
             del remote.writes.puts[first:]
         if any(each.queue != BROADCAST for each in copies):
-            return copies
+            return [queue.name for queue in planned.queues], copies
         return f"exchange '{planned.message.exchange}' has no queue for the message"
 
     def _record_skip(self, reason: str) -> None:

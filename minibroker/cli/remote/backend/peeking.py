@@ -11,7 +11,7 @@ from ....management.message_rows import RowFormat
 from ....management.routes.messages import peeked_row
 from ....management.to_json import Row
 from ....model.contents import PeekedMessage
-from ....model.dead_letter import origin_of
+from ....model.origin import origin_of
 from .session import Session, notice
 
 
@@ -59,5 +59,5 @@ def _peeked(entry: RemoteEntry) -> PeekedMessage:
         entry.redelivered,
         entry.deliveries,
         expires_in=None if entry.expires is None else entry.expires - entry.queue.vhost.now(),
-        origin=origin_of(message),
+        origin=origin_of(message, entry.queue.vhost),
     )
