@@ -15,9 +15,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
+from ..server.node_name import node_name
 from .rabbitmq_tools import install
 from .rabbitmq_tools.launchers import tool_command
-from .rabbitmq_tools.nodes import DEFAULT_NAME, NodeDirectory
+from .rabbitmq_tools.nodes import NodeDirectory
 
 POLL_INTERVAL = 0.005
 """Seconds between checks for the ready file."""
@@ -112,8 +113,7 @@ class ServerProcess(ServerHost):
     ) -> None:
         """Start `minibroker serve` with these options, without waiting for it."""
         self._environment = environment
-        name = environment.get("RABBITMQ_NODENAME") or DEFAULT_NAME
-        self.node = NodeDirectory(str(self.tools), name)
+        self.node = NodeDirectory(str(self.tools), node_name(environment=environment))
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,

@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import Any, TypedDict
 from urllib.parse import quote
 
+from ...server.node_name import node_name
 from ...storage.segments.ownership import adopt_folder
-
-DEFAULT_NAME = "rabbit"
 
 
 class PreviousRun(TypedDict):
@@ -46,13 +45,12 @@ class NodeDirectory:
     """
 
     def __init__(self, ctl_dir: str, name: str | None = None) -> None:
-        name = name or os.environ.get("RABBITMQ_NODENAME") or DEFAULT_NAME
-        prefix, _, host = name.partition("@")
+        self.name = node_name(name)
+        prefix, _, host = self.name.partition("@")
         full_host = socket.gethostname()
-        short_host = full_host.partition(".")[0]
-        self.name = f"{prefix}@{host or short_host}"
-        is_local = host in {"", "localhost", "127.0.0.1", full_host, short_host}
-        self.path = Path(ctl_dir).absolute() / f"node-{quote(prefix if is_local else name, '@')}"
+        is_local = host in {"localhost", "127.0.0.1", full_host, full_host.partition(".")[0]}
+        folder = quote(prefix if is_local else self.name, "@")
+        self.path = Path(ctl_dir).absolute() / f"node-{folder}"
         self.config = self.path / "etc"
         """The configuration directory of a node that has no other."""
         self.options = self.path / "options.json"
