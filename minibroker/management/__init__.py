@@ -34,7 +34,7 @@ def app(
     Args:
         broker: A `Broker` in this process.
         origins: Additional web origins that may call the API, such as `https://example.com`.
-        settings: Timeouts and login restrictions for MQTT over WebSocket.
+        settings: CORS settings, and timeouts and login restrictions for MQTT over WebSocket.
 
     Returns:
         A Starlette application, which can be mounted in another ASGI application.
@@ -72,9 +72,9 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
         control: For a test broker, the function that handles the requests under `/api/test`, which
             advance the clock and inject faults.
         prefix: A path prefix for all URLs, such as `/rabbitmq`.
-        settings: Timeouts and login restrictions for MQTT over WebSocket. Its `handshake_timeout`
-            is also the time that a client has to complete the TLS handshake and send a request
-            head.
+        settings: CORS settings, and timeouts and login restrictions for MQTT over WebSocket. Its
+            `handshake_timeout` is also the time that a client has to complete the TLS handshake
+            and send a request head.
         tls: A server-side SSL context, to require HTTPS. See `minibroker.server.tls`.
 
     Returns:

@@ -5,7 +5,7 @@ Handlers run in a worker thread, because they may block on the broker.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -15,7 +15,6 @@ from urllib.parse import unquote
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
-from starlette.middleware.cors import CORSMiddleware
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
@@ -23,6 +22,7 @@ from starlette.routing import BaseRoute, Match, Mount, Route, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
+from .cors import AllowedOrigins, with_cors_headers
 from .dispatch import (
     READ_METHODS,
     RESOURCES,
@@ -56,25 +56,25 @@ def make(
 
     `is_closing` returns true when the server is shutting down and streaming responses must end.
     """
-    named = [origins] if isinstance(origins, str) else origins
-    origins = [each.rstrip("/").lower() for each in named]  # normalized as browsers send them
-    resources = list(RESOURCES)
-    if control is not None:
-        resources += _test_control_resources(control)
-    endpoint = partial(Endpoint, node, origins, BodyReader())
-    api = [_route("/api", endpoint(each)) for each in resources]
+    allowed, bodies = AllowedOrigins(origins, node.settings), BodyReader()
+    endpoint = partial(Endpoint, node, allowed, bodies)
+    controls = [] if control is None else _test_control_resources(control)
+    api = [_route("/api", endpoint(each)) for each in RESOURCES]
+    api += [_route("/api", Endpoint(node, allowed.trusted, bodies, each)) for each in controls]
     # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
     root_resources = [*queues.LISTS, *metrics.resources(node)]
 
     async def live(request: Request) -> Response:
-        ensure_allowed_origin(request.headers, origins)
+        ensure_allowed_origin(request.headers, allowed.trusted)  # it can read the test controls
+        if request.method == "OPTIONS":
+            return Response(headers={"allow": "GET, HEAD, OPTIONS"})
         return await event_stream(request, partial(_get, api), is_closing)
 
     async def mqtt(socket: WebSocket) -> None:
         try:
             if not node.settings.web_mqtt:
                 raise ApiError(404, "not_found", "MQTT over WebSocket is disabled")
-            ensure_allowed_origin(socket.headers, origins)
+            ensure_allowed_origin(socket.headers, allowed.trusted)
             subprotocol = subprotocol_of(socket)
         except ApiError as refused:
             await socket.send_denial_response(_error_response(refused))
@@ -85,8 +85,8 @@ def make(
 
     routes: list[BaseRoute] = [
         *ui_routes(lambda: allows_auto_login(node.broker), control is not None),
-        reference(resources),
-        Route("/api/live", live),
+        reference([*RESOURCES, *controls]),
+        Route("/api/live", live, methods=["GET", "OPTIONS"]),
         WebSocketRoute("/ws", mqtt),
         *api,
         *(_route("", endpoint(each)) for each in root_resources),
@@ -95,6 +95,7 @@ def make(
     app = Starlette(
         routes=routes,
         middleware=[
+            Middleware(with_cors_headers, allowed=allowed),
             Middleware(_with_raw_path),
             Middleware(GZipMiddleware, compresslevel=COMPRESSION_LEVEL),
         ],
@@ -103,10 +104,6 @@ def make(
             ApiError: lambda _, refused: _error_response(cast("ApiError", refused)),
         },
     )
-    if origins:
-        app.add_middleware(
-            CORSMiddleware, allow_origins=origins, allow_methods=["*"], allow_headers=["*"]
-        )
     app.router.redirect_slashes = False
     return app
 
@@ -171,7 +168,7 @@ class Endpoint:
     """The ASGI application for one resource of one broker."""
 
     node: Node
-    origins: Collection[str]
+    origins: Container[str]
     bodies: BodyReader
     resource: Resource
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import base64
 import ipaddress
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
@@ -93,7 +93,7 @@ def _login_failed() -> ApiError:
     return ApiError(401, "not_authorized", "Not_Authorized")
 
 
-def ensure_allowed_origin(headers: Mapping[str, str], origins: Collection[str]) -> None:
+def ensure_allowed_origin(headers: Mapping[str, str], origins: Container[str]) -> None:
     """Raise `ApiError` for a cross-origin request, unless its origin is in `origins`."""
     origin = headers.get("origin")
     if origin is None:
@@ -116,7 +116,8 @@ def _forbidden(origin: str) -> ApiError:
     return ApiError(
         403,
         "forbidden",
-        f"requests from {origin} are not allowed; add the origin to `origins` to allow them",
+        f"requests from {origin} are not allowed; add the origin to management.cors.allow_origins "
+        "in rabbitmq.conf (for the HTTP API only), or to `origins` in Python",
     )
 
 
