@@ -107,6 +107,7 @@ def test_the_environment_describes_every_listener_and_replaces_inherited_values(
     assert found["AMQP_URL"] == found["RABBITMQ_URL"] == f"amqp://guest:guest@127.0.0.1:{port}"
     assert found["RABBITMQ_MANAGEMENT_URL"] == f"http://127.0.0.1:{http}"
     assert found["MINIBROKER_URL"] == f"http://guest:guest@127.0.0.1:{http}"
+    assert found["RABBITMQ_MANAGEMENT_VHOST"] == "/"
     ports = {port, http, found["RABBITMQ_MQTT_PORT"], found["RABBITMQ_METRICS_PORT"]}
     assert len(ports - {"0"}) == 4
 

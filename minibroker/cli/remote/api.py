@@ -20,6 +20,8 @@ __all__ = ["VHOST_SCOPED", "Api", "NotFound", "RequestRejected", "Unreachable"]
 
 URL_VARIABLE = "MINIBROKER_URL"
 """The environment variable that holds the broker's URL."""
+VHOST_VARIABLE = "RABBITMQ_MANAGEMENT_VHOST"
+"""The default of `--vhost`, which `minibroker run` sets. `MINIBROKER_VHOST` configures `serve`."""
 DEFAULT_URL = "http://guest:guest@localhost:15672"
 URL_HELP = (
     "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
@@ -80,6 +82,30 @@ class Api(HttpApi):
             self._connect, self.address = self.directory.connect, self.directory.path
         else:
             self._use_server(url.strip() if is_url(url) else f"http://{url.strip()}")
+
+    def default_vhost(self) -> str:
+        """Return the virtual host of a command without `--vhost`.
+
+        The environment variables describe a server, so they apply to no other kind of URL.
+        """
+        if self.is_backend or self.directory is not None:
+            return "/"
+        return os.environ.get(VHOST_VARIABLE) or os.environ.get("RABBITMQ_DEFAULT_VHOST") or "/"
+
+    def ensure_vhost(self, vhost: str) -> None:
+        """Raise `NotFound` if a virtual host does not exist."""
+        if self.is_backend:
+            return
+        try:
+            # Unlike `/api/vhosts/NAME`, this requires no administrator.
+            self.get("exchanges", vhost, columns="name")
+        except NotFound:
+            raise NotFound(
+                f"there is no virtual host {vhost!r}; list them with `minibroker vhosts`, and "
+                "select one with --vhost"
+            ) from None
+        except RequestRejected:
+            return  # the user has no access, which the command's own request reports
 
     def _use_server(self, url: str) -> None:
         parts = read_url(url)

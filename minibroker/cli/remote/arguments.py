@@ -16,6 +16,7 @@ from .api import (
     DEFAULT_URL,
     URL_HELP,
     URL_VARIABLE,
+    VHOST_VARIABLE,
     Api,
     RequestRejected,
     Unreachable,
@@ -32,6 +33,10 @@ from .tail import OUTCOMES, run_tail
 Run: TypeAlias = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
+ALL_VHOSTS = {*LISTS, "tail"}
+"""The commands that cover all virtual hosts by default."""
+WITHOUT_VHOST = {"status", "close", "user", "users", "vhost", "vhosts"}
+"""The last word of each command that does not use a virtual host."""
 EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
 variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the broker rejected the
 request or some messages could not be processed, 2 for a usage error or an unreachable broker."""
@@ -64,9 +69,8 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
             metavar="NAME=VALUE",
             help="a backend's transport option, such as prefix=shop (can be repeated)",
         )
-    vhost = None if command in LISTS or command == "tail" else "/"
-    about = f"the virtual host (default: {vhost or 'all'})"
-    add_name(parser, "vhosts", "--vhost", default=vhost, help=about)
+    default = "all" if command in ALL_VHOSTS else f"{VHOST_VARIABLE}, RABBITMQ_DEFAULT_VHOST or /"
+    add_name(parser, "vhosts", "--vhost", help=f"the virtual host (default: {default})")
     parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
     parser.set_defaults(run=partial(_run, run), command=command)
 
@@ -74,13 +78,25 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
 def _run(run: Run, options: Namespace) -> int | None:
     """Run a command and return its exit status, printing any error as one line."""
     try:
-        return run(_api_for(run, options), options)
+        return _run_in_vhost(run, _api_for(run, options), options)
     except RequestRejected as error:
         status, reason = 1, str(error)
     except (Unreachable, ValueError) as error:
         status, reason = 2, str(error)
     print(f"minibroker {options.command}: {safe_message(reason)}", file=sys.stderr)
     return status
+
+
+def _run_in_vhost(run: Run, api: Api, options: Namespace) -> int | None:
+    """Run a command. If it fails because its virtual host is missing, name that cause."""
+    if options.vhost is None and options.command not in ALL_VHOSTS:
+        options.vhost = api.default_vhost()
+    try:
+        return run(api, options)
+    except RequestRejected:
+        if options.vhost and options.command.rpartition(" ")[2] not in WITHOUT_VHOST:
+            api.ensure_vhost(options.vhost)
+        raise
 
 
 def _api_for(run: Run, options: Namespace) -> Api:

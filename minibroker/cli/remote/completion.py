@@ -89,7 +89,7 @@ def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
     """Return the valid completions for the last of `words`."""
     *before, last = words or [""]
     position = 0
-    given = {"vhost": "/"}  # the option values seen so far
+    given: dict[str, str] = {}  # the option values seen so far
     option: argparse.Action | None = None  # the option whose value comes next
     for word in before:
         if option is not None:
@@ -138,11 +138,11 @@ def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
     kind = getattr(argument, "names", None)
     if kind is None:
         return list(argument.choices or ())
-    path = (kind, given["vhost"]) if kind in {"exchanges", "policies", "queues"} else (kind,)
     try:
-        found = Api(given.get("url")).request(
-            "GET", *path, query={"columns": "name"}, timeout=TIMEOUT
-        )
+        api = Api(given.get("url"))
+        vhost = given.get("vhost", api.default_vhost())
+        path = (kind, vhost) if kind in {"exchanges", "policies", "queues"} else (kind,)
+        found = api.request("GET", *path, query={"columns": "name"}, timeout=TIMEOUT)
     except (RequestRejected, Unreachable, ValueError):
         return []
     return [each["name"] for each in found if each["name"]]

@@ -179,7 +179,7 @@ def _describe_path(path: tuple[str, ...]) -> str:
     if len(path) >= 2:
         kind = (
             "virtual host"
-            if path[0] in {*VHOST_SCOPED, "bindings", "history", "vhosts"}
+            if path[0] in {*VHOST_SCOPED, "bindings", "definitions", "history", "vhosts"}
             else re.sub(r"s$", "", path[0])
         )
         return f"{kind} {path[1]!r}"

@@ -107,6 +107,8 @@ def run_list(api: Api, options: Namespace) -> None:
         found = api.get(options.command)
         if vhost is not None and options.command != "vhosts":
             found = [each for each in found if each.get("vhost", vhost) == vhost]
+            if vhost and not found:
+                api.ensure_vhost(vhost)
     first = next(iter(columns.values()))
     if options.name:
         wanted = options.name.lower()

@@ -10,7 +10,7 @@ from ...model.users import GUEST
 from ...server.protocols import PROTOCOLS
 from ...testing.processes.addresses import address_variables
 from ..config import ServeConfig
-from ..remote.api import URL_VARIABLE
+from ..remote.api import URL_VARIABLE, VHOST_VARIABLE
 
 
 def broker_variables(config: ServeConfig, ready: Mapping[str, Any]) -> dict[str, str]:
@@ -25,6 +25,7 @@ def broker_variables(config: ServeConfig, ready: Mapping[str, Any]) -> dict[str,
     if ready["management"] is not None:
         found["RABBITMQ_MANAGEMENT_URL"] = ready["management"]
         found[URL_VARIABLE] = ready["management"].replace("://", credentials, 1)
+        found[VHOST_VARIABLE] = vhost
     for protocol in PROTOCOLS:
         if ready.get(protocol.service):  # its first URL, even if that one has TLS
             found[protocol.port_variable(False)] = urlsplit(ready[protocol.service]).port

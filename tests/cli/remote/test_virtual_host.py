@@ -1,0 +1,31 @@
+"""The virtual host in which a command works."""
+
+from __future__ import annotations
+
+import pytest
+
+pytestmark = pytest.mark.integration
+
+
+def test_the_flag_and_the_variables_select_the_virtual_host_in_that_order(cli, broker, monkeypatch):
+    for name in "RABBITMQ_DEFAULT_VHOST", "RABBITMQ_MANAGEMENT_VHOST":
+        broker.add_vhost(name)
+        monkeypatch.setenv(name, name)
+        cli("declare", "queue", "jobs")
+        cli("publish", "jobs", "x")
+        assert len(broker.contents.peek("jobs", vhost=name).messages) == 1
+    cli("declare", "queue", "jobs", "--vhost=/")
+    assert len(cli.json("queues")) == 3
+
+
+def test_each_command_names_a_missing_virtual_host(cli):
+    for command in (
+        "declare queue q", "declare exchange e", "declare binding e q", "declare permissions guest",
+        "declare policy p q --set max-length=1", "delete queue q", "delete messages q 1",
+        "publish q x", "peek q", "get q", "purge q", "move q r", "requeue q", "delayed q",
+        "cancel q 1", "queues", "consumers", "connections", "tail --no-follow",
+    ):  # fmt: skip
+        cli(*command.split(), "--vhost=shop", status=1)
+        assert "there is no virtual host 'shop'" in cli.errors, command
+    cli("peek", "q", status=1)
+    assert "there is no queue 'q'" in cli.errors
