@@ -28,6 +28,8 @@ DEFAULT_EXCHANGE = "amq.default"
 """The name of the default exchange in URL paths."""
 EXCHANGE_PARTS = frozenset({"exchange", "destination"})
 """The path parameters that contain an exchange name."""
+MAX_BODY = 20_000_000
+"""The maximum size of a request body in bytes, as in RabbitMQ (since 3.12.7)."""
 MAX_JSON_BODY = 2_000_000
 """The maximum size in bytes of a JSON body that contains neither a message nor definitions."""
 MAX_VALUES = 100_000

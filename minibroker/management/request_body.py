@@ -10,9 +10,8 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 
 from .errors import ApiError, bad_request
+from .request import MAX_BODY
 
-MAX_BODY = 20_000_000
-"""The maximum size of a request body in bytes, as in RabbitMQ (since 3.12.7)."""
 MAX_ANONYMOUS_BODY = 16 << 10
 """The maximum size in bytes of a body that is read without a login, such as the login form."""
 LARGE_BODY = 256 << 10

@@ -27,6 +27,8 @@ URL_HELP = (
     "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
     " or minibroker+file:///dir"
 )
+RABBITMQ_MAX_BODY = 512 << 20
+"""The highest `max_message_size` that RabbitMQ accepts. Its API does not report the setting."""
 BACKEND_COMMANDS = ("queues", "peek", "publish", "purge", "move", "requeue")
 """The commands that also accept the URL of a backend."""
 
@@ -106,6 +108,16 @@ class Api(HttpApi):
             ) from None
         except RequestRejected:
             return  # the user has no access, which the command's own request reports
+
+    def max_body_size(self, other_bytes: int) -> int:
+        """Return the size of the largest body that a request with `other_bytes` can publish."""
+        try:
+            limits = self.get("publish-limits")
+        except NotFound:
+            return RABBITMQ_MAX_BODY
+        size: int = limits["max_message_size"]
+        in_base64: int = (limits["max_request_size"] - other_bytes) // 4 * 3
+        return size if self.directory is not None else min(size, in_base64)
 
     def _use_server(self, url: str) -> None:
         parts = read_url(url)

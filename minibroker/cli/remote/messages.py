@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 import sys
 from argparse import Namespace
@@ -15,6 +16,7 @@ from ...common.safe_text import printable
 from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotFound, RequestRejected
+from .message_body import read_body
 from .objects import json_pairs, string_pairs
 from .text import as_text, counts_by_queue, print_json, requeue_plan, table, terminal_width
 
@@ -195,7 +197,6 @@ def _full_body(message: Any) -> tuple[str, dict[str, Any]]:
 
 def run_publish(api: Api, options: Namespace) -> int:
     """Publish one message, with the body from the command line or standard input."""
-    body = sys.stdin.buffer.read() if options.body in {None, "-"} else os.fsencode(options.body)
     properties = json_pairs(options.property)
     if options.header:
         properties["headers"] = json_pairs(options.header)
@@ -209,10 +210,15 @@ def run_publish(api: Api, options: Namespace) -> int:
             properties[name] = text  # keep the string as typed, even if it looks like a number
     sent = {
         "routing_key": options.name,
-        "payload": base64.b64encode(body).decode(),
+        "payload": "",
         "payload_encoding": "base64",
         "properties": properties,
     }
+    if options.body in {None, "-"}:
+        body = read_body(sys.stdin.buffer, lambda: api.max_body_size(len(json.dumps(sent))))
+    else:
+        body = os.fsencode(options.body)
+    sent["payload"] = base64.b64encode(body).decode()
     exchange = options.exchange or "amq.default"
     answer = api.request("POST", "exchanges", options.vhost, exchange, "publish", body=sent)
     if options.json:

@@ -28,7 +28,7 @@ from ..message_filter import MessageFilter
 from ..message_rows import RowFormat
 from ..publish_times import QueuedTimes
 from ..publishing import payload_of, publish
-from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource
+from ..request import DEFAULT_EXCHANGE, MAX_BODY, ApiRequest, Resource
 from ..resending import resend
 from ..to_json import Row, as_json
 
@@ -61,6 +61,11 @@ def _publish(request: ApiRequest) -> object:
     encode_properties(properties)
     with request.channel() as channel:
         return {"routed": publish(channel, exchange, key, payload, properties)}
+
+
+def _publish_limits(request: ApiRequest) -> object:
+    size = request.broker.profile.max_message_size
+    return {"max_message_size": size, "max_request_size": MAX_BODY}
 
 
 def _resend(request: ApiRequest) -> object:
@@ -340,6 +345,7 @@ def _ensure_access(
 
 
 RESOURCES = (
+    Resource("/publish-limits", {"GET": _publish_limits}),
     Resource("/exchanges/{vhost}/{exchange}/publish", {"POST": _publish}),
     Resource("/queues/{vhost}/{queue}/get", {"POST": _get}),
     Resource("/queues/{vhost}/{queue}/peek", {"POST": _peek}),

@@ -7,6 +7,8 @@ import secrets
 import signal
 import sys
 from contextlib import closing
+from io import BytesIO
+from types import SimpleNamespace
 
 import pytest
 
@@ -202,6 +204,14 @@ def test_requeue_returns_dead_letters_to_their_queues(cli, app):
     [found] = app.drain("second")
     assert found.headers == {"x-requeued-from": "dead", "x-requeue-count": 1}
     assert (sorted(app.bodies("first")), app.bodies("dead")) == (["a", "b"], "x")
+
+
+@on("sqs")
+def test_publish_stops_reading_at_the_limit_of_the_backend(cli, app, monkeypatch):
+    source = BytesIO(bytes(5 << 20))
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=source))
+    cli("publish", "jobs", status=1)
+    assert (source.tell(), "at most 1048576 bytes" in cli.errors) == (2 << 20, True)
 
 
 @on("nats")

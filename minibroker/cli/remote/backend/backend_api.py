@@ -66,6 +66,11 @@ class BackendApi(Api):
             name, action = names[2:]
             return ACTIONS[action](session, name, dict(body or {}))
 
+    def max_body_size(self, other_bytes: int) -> int:
+        """Return the size of the largest body that the backend accepts."""
+        with _command_errors(), closing(Session(self._url, self._option_pairs)) as session:
+            return session.remote.driver.features.max_message_size
+
 
 def _unsupported_flags(options: Namespace) -> Iterator[tuple[str, str]]:
     given = vars(options)
