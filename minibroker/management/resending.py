@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from ..model.origin import origin_of
 from ..model.message import Message, parse_cc_bcc
+from ..model.origin import origin_of
 from ..model.vhost import VHost
 from ..server.amqp1.editing import with_edited_sections
 from ..wire.amqp import encode_properties, encode_table

@@ -478,3 +478,12 @@ def test_an_unroutable_dead_letter_is_dropped_and_explained(api, channel):
     found = details(api)["unroutable"]
     assert found["reason"].startswith("The dead letter from queue 'work' reached no queue")
     assert found["nearest"]["routing_key"] == "works"
+
+
+def test_a_delayed_job_is_resent_to_the_queue_in_which_it_failed(api, channel):
+    for name, to in ("later", "work"), ("work", "dead"), ("dead", "nowhere"):
+        route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": to}
+        channel.declare_queue(name, arguments=route)
+    channel.publish("", "later", b"job", Properties(expiration="0"))
+    channel.reject(channel.get("work").entry.tag, requeue=False)
+    assert details(api)["resend_target"]["queue"] == "work"

@@ -15,9 +15,9 @@ from typing import TypeAlias
 from ...common.real_time import monotonic
 from ...common.time_slices import PAUSE
 from ...model.contents import Peek, PeekedMessage
-from ...model.origin import origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message, copy_message
+from ...model.origin import origin_of
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import (
     BEGINNING,

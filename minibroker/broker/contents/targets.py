@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from ...model.dead_letter import strip_death_headers
-from ...model.origin import possible_origins
 from ...model.exchanges import Exchange
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
+from ...model.origin import possible_origins
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import sorted_table

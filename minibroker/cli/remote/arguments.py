@@ -26,7 +26,15 @@ from .api import (
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_cancel, run_delayed
 from .lists import LISTS, run_list, run_status
-from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_requeue, run_transfer
+from .messages import (
+    run_delete_messages,
+    run_get,
+    run_peek,
+    run_publish,
+    run_purge,
+    run_requeue,
+    run_transfer,
+)
 from .objects import OBJECTS, run_close, run_declare, run_delete
 from .tail import OUTCOMES, run_tail
 

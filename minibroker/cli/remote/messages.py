@@ -262,7 +262,9 @@ def run_requeue(api: Api, options: Namespace) -> int:
         return _change_messages(api, options, "requeue", body, "requeued")
     if plan is None:
         api.get(*path)  # raises if the queue is missing
-        raise RequestRejected(f"{api.address} is RabbitMQ or an older MiniBroker, without --dry-run")
+        raise RequestRejected(
+            f"{api.address} is RabbitMQ or an older MiniBroker, without --dry-run"
+        )
     return _print_result(options, plan, "to be requeued")
 
 

@@ -131,8 +131,8 @@ HISTORIES = {
     ),
     "requeued, failed elsewhere": failed_elsewhere,
     "Celery countdown, expired": celery_countdown,
-    "worker's dead letter": lambda job: job.queue("jobs", "dead").send("dead", headers=WORKER_DEATH),
-    "worker's dead letter, archived": lambda job: (
+    "worker's letter": lambda job: job.queue("jobs", "dead").send("dead", headers=WORKER_DEATH),
+    "worker's letter, archived": lambda job: (
         job.queue("jobs", "dead").queue("jobs.dead", "dead", TTL)
         .send("jobs.dead", headers=WORKER_DEATH).wait()
     ),

@@ -24,12 +24,12 @@ from ....broker.contents import targets
 from ....broker.contents.move import MAX_REASONS
 from ....errors import PreconditionFailed
 from ....management.request import DEFAULT_EXCHANGE
-from ....management.to_json import Row
 from ....management.routes.messages import requeue_row, result_row
+from ....management.to_json import Row
 from ....model.contents import Moved
-from ....model.origin import possible_origins
 from ....model.declare import check_name
 from ....model.message import ExtendedMessage, Message, build_message
+from ....model.origin import possible_origins
 from ..api import RequestRejected
 from ..text import requeue_plan
 from .session import Session, notice
