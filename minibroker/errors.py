@@ -100,6 +100,10 @@ class AMQPError(MiniBrokerError):
 
     reply_code: ClassVar[int] = 0
     reply_name: ClassVar[str] = ""
+    _is_passive = False
+    """Whether the error only answers a passive declaration of an object that does not exist."""
+    _refused_exchange: str | None = None
+    """The exchange of the message that the error refused, if there is such a message."""
 
     @property
     def reply_text(self) -> str:
@@ -115,6 +119,16 @@ class AMQPError(MiniBrokerError):
         clients.
         """
         return "; ".join((self.reply_text, *getattr(self, "__notes__", ())))
+
+    @property
+    def _protocol_name(self) -> str:
+        """The name of the error in the client's protocol."""
+        return self.reply_name
+
+    @property
+    def _description(self) -> str:
+        """The error's name, explanation and notes, for the management interfaces."""
+        return "; ".join((f"{self._protocol_name} - {self}", *getattr(self, "__notes__", ())))
 
 
 class ChannelException(AMQPError):

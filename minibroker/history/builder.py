@@ -14,7 +14,7 @@ from ..model.dead_letter import is_cycle
 from ..model.exchanges import delayed
 from ..model.message import Death, Message
 from ..model.naming import Receiver, describe_exchange, describe_queues
-from .records import DeathRecord, Publisher, PublishRecord, WorkerCopy
+from .records import DeathRecord, Publisher, PublishRecord, Refusal, WorkerCopy
 from .store import TrailStore
 from .trail import QueueTrails, Step, Targets, Trail
 from .worker_copies import WorkerDeliveries, ends_retry_delay, worker_copy
@@ -123,6 +123,16 @@ class TrailBuilder:
         store.add(trail, step)
         trail.steps.insert(0, trail.steps.pop())
         step.number = trail.steps[1].number
+
+    def publish_refused(
+        self, seconds: float, content: tuple[Message, int, int], source: Source, refusal: Refusal
+    ) -> None:
+        """Record a refused message. `content` is the message, its size and its body size."""
+        message, size, payload_bytes = content
+        trail = self.store.add_trail(message, source.vhost, size, payload_bytes)
+        trail.refusal = refusal
+        self._note(trail, seconds, "sent", f"sent {_describe_address(message, source)}")
+        self._note(trail, seconds, "error", "refused by the broker, and not published")
 
     def omitted(self, seconds: float) -> None:
         """Note a publish that is not recorded, so that its entries get no trail."""
@@ -460,14 +470,18 @@ class TrailBuilder:
         self._note(trail, seconds, "gone", f"dropped: {cause}", queue.name)
 
 
+def _describe_address(message: Message, source: Source) -> str:
+    return (
+        f"to {describe_exchange(message.exchange)} with routing key {message.routing_key!r} "
+        f"by {source.description}"
+    )
+
+
 def _describe_publish(message: Message, source: Source, route: Route) -> tuple[str, Targets]:
     """Describe a publish. Consecutive similar messages share the result."""
     key = message.exchange, message.routing_key, route
     if source.last is None or source.last[0] != key or route is None:
-        before = (
-            f"published to {describe_exchange(message.exchange)} with routing key "
-            f"{message.routing_key!r} by {source.description}"
-        )
+        before = f"published {_describe_address(message, source)}"
         source.last = key, _with_destination(before, message, route, "no queue (unroutable)")
     return source.last[1]
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ..common.control_traffic import is_control_exchange
+from ..errors import AMQPError, NotFound
 from ..model.channel import Channel
 from ..model.message import Message
 from ..model.message_size import DECODED_FACTOR, estimate_properties
-from ..model.naming import describe_channel, describe_channel_briefly
+from ..model.naming import describe_channel, describe_channel_briefly, storable_text
 from ..model.observers import Observer, PublishObserver, QueueObserver
 from ..model.queues import BaseQueue, Entry
 from ..model.routing import HELD
@@ -22,7 +23,7 @@ from ..wire.amqp.encoded_properties import EncodedProperties
 from ..wire.properties import PLAIN
 from .buffer import CHUNK_VALUES, Event, EventBuffer
 from .builder import Route, Source, TrailBuilder
-from .records import Publisher
+from .records import Publisher, Refusal
 from .trail import QueueTrails
 
 TRUNCATED_BODY = 64 << 10
@@ -126,6 +127,17 @@ class HistoryObserver(Observer):
                 buffer.close_chunk()
 
         return on_publish
+
+    def on_refuse(self, channel: Channel, message: Message, size: int, error: AMQPError) -> None:
+        """Record a message that the broker refuses with an error."""
+        message, source = self.storable(message), _source_of(channel)
+        text = storable_text(error._description)
+        refusal = Refusal(text, isinstance(error, NotFound), source.publisher)
+        texts = len(text) + len(message.exchange) + len(message.routing_key)
+        stored = len(message.body) + estimate_properties(message.properties) + texts
+        self.buffer.messages += 1
+        self.buffer.room -= stored
+        self.emit(TrailBuilder.publish_refused, (message, stored, size), source, refusal)
 
     def on_return(self, message: Message) -> None:
         """Record that the unroutable message that was just published is returned."""

@@ -68,6 +68,16 @@ class Publisher:
     channel: int
 
 
+@dataclass(slots=True)
+class Refusal:
+    """The error with which the broker refused a publish."""
+
+    error: str
+    lacked_exchange: bool
+    """Whether the cause is that the exchange did not exist."""
+    publisher: Publisher
+
+
 @dataclass(slots=True, eq=False, repr=False)
 class PublishRecord:
     """A published message, with its publisher and its routing result."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from ..common.unix_time import utc_datetime
 from ..model.message import Message
 from ..model.naming import describe_queues
-from .records import DeathRecord, PublishRecord, TaskReport, WorkerCopy
+from .records import DeathRecord, PublishRecord, Refusal, TaskReport, WorkerCopy
 
 MAX_STEPS = 300
 """Maximum number of steps per message. A requeue loop adds two steps per iteration."""
@@ -89,7 +89,9 @@ class Trail:
     stored: bool = False
     """Whether the trail is in the history: false once it has been evicted."""
     published: PublishRecord | None = None
-    """The details of the publish, or `None` for a dead letter that the broker sent."""
+    """The details of the publish, or `None` for the broker's dead letter or a refused message."""
+    refusal: Refusal | None = None
+    """Set if the broker refused the message, which therefore was not published."""
     death: DeathRecord | None = None
     """For a dead letter: the record of the message that was dead-lettered."""
     steps: list[Step] = field(default_factory=list)

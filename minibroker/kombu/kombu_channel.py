@@ -84,9 +84,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             self._reopen()
             return conversions.as_amqp_error(close_error)
         if isinstance(error, ChannelException):
+            connection.inner._record_error("channel", error)
             inner.close()
             self._reopen()
         elif isinstance(error, AMQPError):
+            connection.inner._record_error("connection", error)
             connection.fail()
         return conversions.as_amqp_error(error, method)
 

@@ -11,6 +11,7 @@ from .errors import ApiError, api_error_of, bad_request, not_found
 from .node import Node
 from .request import ApiRequest, ApiResponse, Handler, Resource, json_response
 from .routes import (
+    client_errors,
     cluster,
     connections,
     definitions,
@@ -30,7 +31,7 @@ from .routes import (
 
 MODULES = (
     overview, health, vhosts, queues, exchanges, messages, history, connections, users,
-    policies, parameters, inactive_settings, nodes, cluster, definitions,
+    policies, parameters, inactive_settings, nodes, cluster, definitions, client_errors,
 )  # fmt: skip
 RESOURCES: tuple[Resource, ...] = tuple(each for module in MODULES for each in module.RESOURCES)
 """The resources under `/api`. The first matching path wins."""

@@ -20,6 +20,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
 
+from ..model.client_errors import Client
+from ..server.login import ONLY_FROM_LOCALHOST, failure_reason
 from ..server.served_broker import ServedBroker
 from ..server.sockets import is_loopback
 from .errors import ApiError, bad_request, not_authorised
@@ -79,14 +81,22 @@ def log_in(broker: ServedBroker, name: str, password: bytes, is_local: bool) -> 
         allowed = is_local or name not in users.loopback
         users.attempts["http", verified and allowed] += 1
         if not verified:
+            _record_failure(broker, name, failure_reason(users, name))
             raise _login_failed()
         if not allowed:
+            _record_failure(broker, name, ONLY_FROM_LOCALHOST)
             raise not_authorised("User can only log in via localhost")
         user = users.by_name.get(name)
         # A broker without users has only the implicit `guest`, who is an administrator.
         login = Login(name, frozenset({"administrator"}) if user is None else user.tags)
+        if not login.has("management"):
+            _record_failure(broker, name, "the user has no management tag")
     login.ensure("management")
     return login
+
+
+def _record_failure(broker: ServedBroker, name: str, reason: str) -> None:
+    broker._model.client_errors.add("login", Client("HTTP", name), reason)
 
 
 def _login_failed() -> ApiError:

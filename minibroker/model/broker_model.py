@@ -17,6 +17,7 @@ from ..common.indexed_dict import IndexedDict
 from ..errors import AMQPError, ConnectionForced, NotAllowed
 from .access import Access
 from .alarm import MemoryAlarm, ProcessAlarm
+from .client_errors import ClientErrors
 from .commits import AtomicJobs
 from .connection import Connection
 from .events import Blocked, Unblocked
@@ -133,6 +134,7 @@ class BrokerModel:
         self.connection_numbers = count(1)
         """The source of connection numbers."""
         self.churn = Churn()
+        self.client_errors = ClientErrors(wall_clock or now)
         self.deaths: Counter[tuple[str, str, str | None]] = Counter()
         """Dropped and dead-lettered messages, counted by queue type, reason and dead-letter
         strategy. The strategy is None for a queue without a dead-letter exchange.
@@ -162,6 +164,7 @@ class BrokerModel:
         for exchange in list(vhost.exchanges.values()):
             exchange.delete()
         del self.vhosts[vhost.name]
+        self.client_errors.forget(vhost.name)
         if self.observer is not None:
             self.observer.on_vhost_delete(vhost.name)
         self.parameters.remove_group(vhost_of, vhost.name)

@@ -38,7 +38,7 @@ from .exchanges import ExchangeDeclaration
 from .global_prefetch import GlobalPrefetch
 from .journal import ChannelJournal
 from .limits import check_size
-from .message import Message, build_message
+from .message import Message, build_message, refused_message
 from .naming import receiver_of
 from .observers import PublishObserver
 from .profile import with_profile_hint
@@ -623,33 +623,53 @@ class Channel:
         self._ensure_open()
         if not isinstance(body, (bytes, bytearray, memoryview)):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
-        if self.flow_control.blocked or (
-            self.journal is not None and (self._transaction or len(body) > self.max_fast_size)
-        ):
-            try:
+        try:
+            if self.flow_control.blocked or (
+                self.journal is not None and (self._transaction or len(body) > self.max_fast_size)
+            ):
                 # An oversized message is rejected below, so it must not wait for space.
                 size = len(body) if len(body) <= self.max_message_size else 0
                 wait_until_admitted(self, exchange, routing_key, properties, size, timeout)
-            except PublishDeferred as deferred:
-                arguments = exchange, routing_key, body, properties, mandatory
-                deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)
-                raise
-            self._ensure_open()  # waiting releases the lock
-        if immediate:
-            raise NotImplementedByBroker("immediate=true")
-        message = validate_publish(self, exchange, routing_key, properties, bytes(body))
-        if not self._has_published:
-            self._has_published = True
-            self._update_fast_path()
-        if self.journal is not None:
-            encode_properties_cached(message.properties)
-        if self._transaction is not None:
-            self._transaction.publish(message, mandatory)
-            self.exchanges[exchange].published += 1
-            return 0
+                self._ensure_open()  # waiting releases the lock
+            if immediate:
+                raise NotImplementedByBroker("immediate=true")
+            message = validate_publish(self, exchange, routing_key, properties, bytes(body))
+            if not self._has_published:
+                self._has_published = True
+                self._update_fast_path()
+            if self.journal is not None:
+                encode_properties_cached(message.properties)
+            if self._transaction is not None:
+                self._transaction.publish(message, mandatory)
+                self.exchanges[exchange].published += 1
+                return 0
+        except PublishDeferred as deferred:
+            arguments = exchange, routing_key, body, properties, mandatory
+            deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)
+            raise
+        except AMQPError as error:
+            self._report_refusal(error, exchange, routing_key, properties, body)
+            raise
         self.exchanges[exchange].published += 1
         queues = self.vhost.router.route(self.exchanges[exchange], message)
         return self._report_and_enqueue(message, queues, mandatory)
+
+    def _report_refusal(
+        self,
+        error: AMQPError,
+        exchange: str,
+        routing_key: str,
+        properties: Properties,
+        body: bytes | int,
+    ) -> None:
+        """Report a message that `error` refuses. `body` is only a size if it was not received."""
+        error._refused_exchange = exchange
+        if self.vhost.observer is None or self.closed:
+            return
+        size = body if isinstance(body, int) else len(body)
+        content = b"" if isinstance(body, int) or size > self.max_message_size else bytes(body)
+        message = refused_message(exchange, routing_key, properties, content)
+        self.vhost.observer.on_refuse(self, message, size, error)
 
     def _report_and_enqueue(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
@@ -696,9 +716,14 @@ class Channel:
 
     def _route(self, message: Message) -> tuple[BaseQueue, ...]:
         """Validate and route a message that missed the route cache."""
-        check_name("routing key", message.routing_key)
-        self.connection.access.check("write", "exchange", message.exchange)
-        self.vhost.declarations.check_publishable(message.exchange)
+        try:
+            check_name("routing key", message.routing_key)
+            self.connection.access.check("write", "exchange", message.exchange)
+            self.vhost.declarations.check_publishable(message.exchange)
+        except AMQPError as error:
+            content = message.properties, message.body
+            self._report_refusal(error, message.exchange, message.routing_key, *content)
+            raise
         exchange = self.exchanges[message.exchange]
         exchange.published += 1
         return self.vhost.router.route(exchange, message)
@@ -1428,6 +1453,7 @@ class Channel:
 
     def _close_with_error(self, error: AMQPError) -> None:
         """Close the channel from the broker's side and report `error` to the client."""
+        self.connection._record_error("channel", error)
         self.close()
         self.connection._send(ChannelClosed(self, error))
 

@@ -16,6 +16,7 @@ from ..errors import AMQPError, ConnectionForced
 from ..wire.fields import Table
 from .access import UNRESTRICTED, Access
 from .channel import Channel
+from .client_errors import Client, ErrorKind
 from .events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .limits import check_channel_limits
 from .locks import BrokerLock
@@ -47,6 +48,10 @@ class AbstractServerConnection(ABC):
     @abstractmethod
     def wake(self) -> None:
         """Schedule draining the delivery queue. Called from any thread, under the broker lock."""
+
+    def describe_client(self) -> Client:
+        """Return the client as the broker's error log identifies it."""
+        return Client(self.protocol, "")
 
 
 class Connection:
@@ -150,6 +155,18 @@ class Connection:
     def _close_reason(self) -> AMQPError:
         """Return the error with which the broker closed the connection."""
         return self._error or ConnectionForced("the connection was closed by the broker")
+
+    def _record_error(self, kind: ErrorKind, error: AMQPError) -> None:
+        """Add an error that ends a channel, a link or the connection to the broker's error log."""
+        served, vhost = self._server_connection, self.vhost
+        with vhost.lock:
+            local = Client("in process", self.user, vhost.name, self.name)
+            vhost.broker.client_errors.add(
+                "passive" if error._is_passive else kind,
+                local if served is None else served.describe_client(),
+                error._description,
+                error._refused_exchange,
+            )
 
     def channel(self, number: int | None = None) -> Channel:
         """Open a new channel.

@@ -126,7 +126,11 @@ class Declarations:
             raise default_exchange_error()
         if passive:
             connection.access.check_passive("exchange", name)
-            self.exchange(name)
+            try:
+                self.exchange(name)
+            except NotFound as error:
+                error._is_passive = True
+                raise
             return
         check_type(declaration.type, self.vhost.profile)
         connection.access.check("configure", "exchange", name)
@@ -174,11 +178,11 @@ class Declarations:
         name = declaration.name
         if passive or is_reply_address(name):
             connection.access.check_passive("queue", name)
-            if not is_reply_address(name):
-                return _touch_on_declare(self.queue(name, connection))
-            if name == PSEUDO_QUEUE or name in self.vhost.replies:
-                return None
-            raise NotFound(f"no queue '{name}' {self._in_vhost()}")
+            try:
+                return self._declare_passively(name, connection)
+            except NotFound as error:
+                error._is_passive = True
+                raise
         if not declaration.exclusive:
             self._apply_default_queue_type(declaration)
         if not declaration.server_named:
@@ -200,6 +204,13 @@ class Declarations:
             return
         if default == "classic" or (declaration.durable and not declaration.auto_delete):
             declaration.arguments = {**declaration.arguments, "x-queue-type": default}
+
+    def _declare_passively(self, name: str, connection: Connection) -> BaseQueue | None:
+        if not is_reply_address(name):
+            return _touch_on_declare(self.queue(name, connection))
+        if name == PSEUDO_QUEUE or name in self.vhost.replies:
+            return None
+        raise NotFound(f"no queue '{name}' {self._in_vhost()}")
 
     def _create_queue(self, declaration: QueueDeclaration, connection: Connection) -> BaseQueue:
         name = declaration.name

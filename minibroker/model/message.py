@@ -16,6 +16,7 @@ from ..wire.fields import Table, sorted_table, type_name
 from ..wire.properties import PERSISTENT, Properties
 from .arguments import MAX_EXPIRY
 from .arguments.formatting import erlang_string
+from .naming import storable_text
 
 MAX_EXTRA_KEYS = 10_000
 """Maximum number of routing keys in the CC and BCC headers together."""
@@ -211,6 +212,21 @@ def build_message(exchange: str, routing_key: str, properties: Properties, body:
     if ttl is None and not cc and not bcc:
         return Message(exchange, routing_key, properties, body)
     return ExtendedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))
+
+
+def refused_message(
+    exchange: str, routing_key: str, properties: Properties, body: bytes
+) -> Message:
+    """Build a message for display from a publish that may be invalid. BCC is removed."""
+    # An in-process publisher can pass any object, of any length.
+    exchange, routing_key = (storable_text(str(each)) for each in (exchange, routing_key))
+    try:
+        return build_message(exchange, routing_key, properties, body)
+    except (PreconditionFailed, TypeError):
+        headers = properties.headers or {}
+        if "BCC" in headers:
+            properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
+        return Message(exchange, routing_key, properties, body)
 
 
 @lru_cache(64)

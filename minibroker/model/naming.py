@@ -12,6 +12,9 @@ if TYPE_CHECKING:
     from .connection import Connection
     from .queues import Consumer
 
+MAX_STORED_TEXT = 1000
+"""The number of characters that are stored of an error or an invalid name."""
+
 
 class Receiver(NamedTuple):
     """A consumer as the message history describes it."""
@@ -19,6 +22,11 @@ class Receiver(NamedTuple):
     delivery_text: str
     no_ack: bool
     is_worker: bool = False
+
+
+def storable_text(text: str) -> str:
+    """Return a text that may quote any input, cut to a bounded length and encodable as UTF-8."""
+    return text[:MAX_STORED_TEXT].encode(errors="replace").decode()
 
 
 def describe_exchange(name: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 if TYPE_CHECKING:
+    from ..errors import AMQPError
     from .channel import Channel
     from .message import Message
     from .queues import BaseQueue, Entry
@@ -90,6 +91,13 @@ class Observer(Protocol):
     def for_publisher(self, channel: Channel) -> PublishObserver:
         """Return the observer of a channel's publishes, for as long as its mode is unchanged."""
         ...
+
+    def on_refuse(self, channel: Channel, message: Message, size: int, error: AMQPError) -> None:
+        """Handle a message that the broker refuses with an error, and that is not published.
+
+        `size` is the size of the body that the client sent or announced. The message has no body if
+        that is oversized or has not arrived.
+        """
 
     def on_return(self, message: Message) -> None:
         """Handle the unroutable message that was just published and is returned."""

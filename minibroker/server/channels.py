@@ -29,6 +29,7 @@ from ..model.channel import Channel
 from ..model.commits import Committed
 from ..model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.flow_control import ADMITTED
+from ..model.limits import check_size
 from ..model.message import Message
 from ..model.message_size import properties_size
 from ..model.method_table import METHODS, call
@@ -175,6 +176,7 @@ class MethodConnection(ServerConnection):
             self.owner.log(
                 "channel closed", channel=channel.number, reason=error.log_text, user=self.user
             )
+            channel.model.connection._record_error("channel", error)
             self.drain()
             channel.model.close()
             channel.send_close(error, class_id, method_id)
@@ -188,6 +190,10 @@ class MethodConnection(ServerConnection):
         if isinstance(error, SyntaxInvalid):
             return f"{error.reply_name} - malformed frame, not shown because it may have a password"
         return _QUOTED_OCTETS.sub("<<...>>", error.log_text)
+
+    def error_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
+        """Return a connection error's log text without quoted frames, which may contain a body."""
+        return _QUOTED_OCTETS.sub("<<...>>", self.log_text(error, class_id, method_id))
 
     # -- Publishes that wait for disk space
 
@@ -506,10 +512,22 @@ class ServerChannel:
         else:
             raise CommandInvalid("unimplemented method")
 
-    def count_content(self, exchange: str, properties: Properties, size: int) -> None:
+    def check_body_size(self, exchange: str, key: str, properties: Properties, size: int) -> None:
+        """Raise `PreconditionFailed` if a body that the server has not stored is too large."""
+        try:
+            check_size(size, self.model.max_message_size)
+        except AMQPError as error:
+            self.model._report_refusal(error, exchange, key, properties, size)
+            raise
+
+    def count_content(self, exchange: str, key: str, properties: Properties, size: int) -> None:
         """Count a message whose body of `size` bytes is still to come. Raises `AccessRefused`."""
         if size > UNCOUNTED_BYTES:  # a user who may not publish must not raise the alarm either
-            self.model.connection.access.check("write", "exchange", exchange)
+            try:
+                self.model.connection.access.check("write", "exchange", exchange)
+            except AMQPError as error:
+                self.model._report_refusal(error, exchange, key, properties, size)
+                raise
         encoded = len(properties.encoded or properties.packed or b"")
         is_small = encoded <= SMALL_PROPERTIES
         self.counted = size + (

@@ -13,6 +13,8 @@ from .sasl import PASSWORD_READERS, LoginRefused, Peer
 from .served_broker import ServedBroker
 from .settings import MECHANISMS, ServerSettings
 
+ONLY_FROM_LOCALHOST = "the user can only connect from localhost"
+
 
 @dataclass(slots=True, eq=False)
 class Authenticator:
@@ -25,7 +27,8 @@ class Authenticator:
     broker: ServedBroker
     settings: ServerSettings
     peer: Peer
-    log: Callable[..., None]
+    log_refusal: Callable[[str, str], None]
+    """Receives the user name and the reason of a failed login."""
 
     @property
     def mechanisms(self) -> list[str]:
@@ -71,7 +74,7 @@ class Authenticator:
     def with_password(self, mechanism: str, name: str, password: bytes) -> str:
         """Log in with a user name and a password."""
         if not self.broker.users.verify(name, password):
-            raise self._refusal(mechanism, name, _failure_reason(self.broker.users, name))
+            raise self._refusal(mechanism, name, failure_reason(self.broker.users, name))
         return self._admit(mechanism, name)
 
     def with_certificate(self) -> str:
@@ -97,18 +100,19 @@ class Authenticator:
 
     def _admit(self, mechanism: str, name: str) -> str:
         if name in self.broker.users.loopback and not self.peer.loopback:
-            raise self._refusal(mechanism, name, "the user can only connect from localhost")
+            raise self._refusal(mechanism, name, ONLY_FROM_LOCALHOST)
         self.broker.users.attempts[self.peer.protocol, True] += 1
         self.peer.mechanism = mechanism
         return name
 
     def _refusal(self, mechanism: str, name: str, reason: str) -> LoginRefused:
         self.broker.users.attempts[self.peer.protocol, False] += 1
-        self.log("login refused", user=name[:MAX_NAME_BYTES], reason=reason)
+        self.log_refusal(name[:MAX_NAME_BYTES], reason)
         return LoginRefused(mechanism, name, reason)
 
 
-def _failure_reason(users: Users, name: str) -> str:
+def failure_reason(users: Users, name: str) -> str:
+    """Return the reason why a user's password could not be verified."""
     if not users.exists(name):
         return "no such user"
     if name in users.by_name and users.by_name[name].password is None:

@@ -14,7 +14,8 @@ from abc import abstractmethod
 from enum import Enum
 from typing import Protocol, cast
 
-from ..errors import AMQPError, ResourceError
+from ..errors import AMQPError, ConnectionForced, ResourceError
+from ..model.client_errors import Client, client_name
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
 from ..wire.amqp.constants import BLOCKED_DETAIL, MARKS_JOBS, NO_DEFAULT_CONSUMER_TIMEOUT
@@ -23,7 +24,7 @@ from ..wire.fields import Table
 from .heartbeats import Heartbeats
 from .incomplete import MAX_BLOCKED_SHARE, IncompleteMessages
 from .login import Authenticator
-from .sasl import Peer
+from .sasl import LoginRefused, Peer
 from .served_broker import ServedBroker
 from .settings import ServerSettings
 
@@ -97,7 +98,7 @@ class ServerConnection(AbstractServerConnection):
         self.settings = settings
         self.peer = peer
         self.owner = owner
-        self.authenticator = Authenticator(broker, settings, peer, owner.log)
+        self.authenticator = Authenticator(broker, settings, peer, self.log_refused_login)
         shared = broker._model
         self.lock, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
@@ -179,6 +180,10 @@ class ServerConnection(AbstractServerConnection):
     def log_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
         """Return the log text for a connection error and the method that caused it, if any."""
         return error.log_text
+
+    def error_text(self, error: AMQPError, class_id: int, method_id: int) -> str:
+        """Return a connection error's text for the management interfaces, like `log_text`."""
+        return error._description
 
     def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
@@ -436,7 +441,26 @@ class ServerConnection(AbstractServerConnection):
         self.owner.wake()
 
     def _on_heartbeat_timeout(self) -> None:
+        self.record_error(MISSED_HEARTBEATS)
         self.abort(MISSED_HEARTBEATS)
+
+    # -- The broker's error log
+
+    def describe_client(self) -> Client:
+        """Return the client as the broker's error log identifies it."""
+        vhost = None if self.model is None else self.model.vhost.name
+        host = self.peer.address[0] if self.peer.address else ""
+        return Client(self.protocol, self.user, vhost, client_name(self.client_properties), host)
+
+    def record_error(self, text: str, exchange: str | None = None) -> None:
+        """Add an error that ends the connection to the broker's error log."""
+        self.broker._model.client_errors.add("connection", self.describe_client(), text, exchange)
+
+    def log_refused_login(self, user: str, reason: str) -> None:
+        """Write a failed login to the server log and the broker's error log."""
+        self.owner.log("login refused", user=user, reason=reason)
+        client = self.describe_client()._replace(user=user)
+        self.broker._model.client_errors.add("login", client, reason)
 
     # -- Closing
 
@@ -460,6 +484,10 @@ class ServerConnection(AbstractServerConnection):
             if self.state is GREETING:
                 self.hang_up(error.reply_text)
                 return
+            # A refused login is already recorded, and a forced close is not the client's error.
+            if not isinstance(error, LoginRefused | ConnectionForced):
+                text = self.error_text(error, class_id, method_id)
+                self.record_error(text, error._refused_exchange)
             self.close_model()
             self.owner.log(
                 "closing", reason=self.log_text(error, class_id, method_id), user=self.user

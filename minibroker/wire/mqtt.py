@@ -63,6 +63,10 @@ class MQTTError(FrameInvalid):
         super().__init__(detail)
         self.reason = reason
 
+    @property
+    def _protocol_name(self) -> str:
+        return self.reason.name
+
 
 def _malformed(detail: str) -> MQTTError:
     return MQTTError(Reason.MALFORMED_PACKET, detail)

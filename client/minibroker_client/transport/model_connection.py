@@ -13,6 +13,7 @@ from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.broker.local import LocalConnection
 from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.errors import (
+    AMQPError,
     BrokerElsewhere,
     ChannelException,
     LogError,
@@ -160,9 +161,12 @@ class ModelConnection:
         if elsewhere:  # permanent: every later call fails in the same way
             return to_client_error(error, method)
         if channel is not None and isinstance(error, ChannelException):
+            self.inner._record_error("channel", error)
             channel.close()
             self._on_channel_error(channel)
         else:
+            if isinstance(error, AMQPError):
+                self.inner._record_error("connection", error)
             self.close()
         return to_client_error(error, method)
 

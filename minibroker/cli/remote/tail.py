@@ -23,12 +23,14 @@ RETRY_INTERVAL = 1.0
 """Seconds between attempts to reach a broker that has stopped."""
 FILTERS = ("queue", "exchange", "search", "query", "from", "until", "outcome")
 OUTCOMES = (
-    "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
+    "refused", "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
     "requeued", "unacked", "delayed", "ready", "acked", "succeeded", "retried", "removed",
 )  # fmt: skip
 """The API's outcomes. Importing them would slow down every command and tab completion."""
 OUTCOME_WIDTH = max(map(len, OUTCOMES))
 EXCEPTION_WIDTH = 80
+REFUSED_CONTENT_WIDTH = 40
+"""The room for a refused message's content. Its line may wrap, so that the error is complete."""
 MIN_WIDTH = 120
 """Lines are not cut shorter than this, so that a narrow terminal still shows part of the body."""
 
@@ -159,7 +161,12 @@ def format_line(row: Any, width: int | None) -> str:
     parts = [clock, f"#{row['id']}", row["outcome"].ljust(OUTCOME_WIDTH), _route(row)]
     if others := [each for each in row["outcomes"] if each != row["outcome"]]:
         parts.append(f"({', '.join(others)})")
-    if failure := row.get("failure"):
+    if refusal := row.get("refusal"):
+        closest = refusal["closest_exchange"]
+        error = refusal["error"] + (f"; did you mean {closest!r}?" if closest else "")
+        parts.append(f"[{error}]")
+        width = width and max(width, len("  ".join(parts)) + REFUSED_CONTENT_WIDTH)
+    elif failure := row.get("failure"):
         parts.append(f"[{truncate(' '.join(failure['exception'].split()), EXCEPTION_WIDTH)}]")
     elif _has_unknown_result(row):
         parts.append("[result unknown]")
@@ -178,6 +185,8 @@ def _route(row: Any) -> str:
     if not exchange and queues[:1] == [key]:
         return f"{vhost}-> {', '.join(queues)}"
     source = f"{exchange or 'amq.default'} {key}".rstrip()
+    if row["outcome"] == "refused":
+        return f"{vhost}{source}"
     return f"{vhost}{source} -> {', '.join(queues) or 'no queue'}"
 
 

@@ -24,7 +24,10 @@ def failure_of(journey: Journey, outcome: str) -> Failure | None:
 
 
 def searchable_messages(journey: Journey) -> list[Message]:
-    """Return a journey's messages, and a task's copy with each reported exception as a header."""
+    """Return a journey's messages, and a copy with each error or reported exception as a header."""
+    if (refusal := journey.first.refusal) is not None:
+        message = journey.first.message
+        return [message, message.with_headers({"": refusal.error})]
     return [trail.message for trail in journey.trails] + [
         trail.message.with_headers({"": report.failure.exception})
         for trail in journey.trails

@@ -15,7 +15,7 @@ from ...history.worker_copies import ends_retry_delay
 from .visibility import Journey, Viewer, first_queues
 
 OUTCOMES = (
-    "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
+    "refused", "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
     "requeued", "unacked", "delayed", "ready", "acked", "succeeded", "retried", "removed",
 )  # fmt: skip
 """All outcomes, by precedence: failures, then messages in progress, then finished ones."""
@@ -77,6 +77,8 @@ def outcomes_of(journey: Journey) -> tuple[str, list[str]]:
 
 def _states(trail: Trail, viewer: Viewer, past: dict[str, None]) -> dict[str, str]:
     """Return the state of one trail's message in each readable queue, and extend `past`."""
+    if trail.refusal is not None:
+        return {NO_QUEUE: "refused"}
     is_dead_letter = trail.death is not None and not ends_retry_delay(trail.death)
     if trail.copy is not None:
         past[STATE_AFTER[trail.copy.cause]] = None

@@ -26,6 +26,8 @@ class Viewer:
             and not access.topics
         )
         """Whether no permission needs to be checked."""
+        self.closest_exchanges: dict[str, str | None] = {}
+        """The suggestions that this request has computed, by the name of a missing exchange."""
         self._access = access
         self._readable: dict[str, bool] = {}
 
@@ -73,7 +75,7 @@ class Viewer:
             return False
         if trail.death is not None:  # a dead letter that reached no queue
             return self.may_read(trail.death.queue)
-        return trail.published is not None and self._may_bind(trail.message)
+        return (trail.published or trail.refusal) is not None and self._may_bind(trail.message)
 
     def _may_bind(self, message: Message) -> bool:
         """Return whether the user could have received a message that reached no queue."""

@@ -19,6 +19,7 @@ from ..from_json import is_number
 from ..journeys.celery_tasks import attach_reports
 from ..journeys.failures import failure_of, report_steps
 from ..journeys.outcomes import OUTCOMES, outcomes_of
+from ..journeys.refusals import refusal_row
 from ..journeys.search import Matches, Query, changed_since, search, visible_roots
 from ..journeys.unroutable import explain_unroutable
 from ..journeys.visibility import Journey, Viewer
@@ -97,7 +98,7 @@ def _list(request: ApiRequest) -> object:
         "last_id": roots[0].number if roots else 0,
     }
     if _hides_control_traffic(request):
-        roots = [root for root in roots if not is_control_exchange(root.message.exchange)]
+        roots = [root for root in roots if not _is_control_traffic(root)]
         answer["hidden"] = answer["stored"] - len(roots)
     if since is not None:
         revisions = changed_since(roots, viewers, since, now.revision)
@@ -134,6 +135,11 @@ def _hides_control_traffic(request: ApiRequest) -> bool:
     if choice not in {"show", "hide"}:
         raise bad_request(f"control must be show or hide, not {choice!r:.100}")
     return choice == "hide"
+
+
+def _is_control_traffic(trail: Trail) -> bool:
+    """Return whether a message is routine. A refused control message is not."""
+    return is_control_exchange(trail.message.exchange) and trail.refusal is None
 
 
 def _number(request: ApiRequest, name: str) -> int | None:
@@ -189,8 +195,9 @@ def _row(journey: Journey, with_traceback: bool = False) -> Row:
         "outcomes": outcomes,
         "preview": preview(properties, message.body),
         "task": task_of(properties, message.body),
-        **({"control": True} if is_control_exchange(message.exchange) else {}),
+        **({"control": True} if _is_control_traffic(trail) else {}),
         **failure_row(failure_of(journey, outcome), with_traceback),
+        **refusal_row(journey),
     }
 
 
@@ -245,7 +252,8 @@ def _resend_target(journey: Journey) -> Row:
 
 
 def _publisher(trail: Trail) -> Row | None:
-    publisher = None if trail.published is None else trail.published.publisher
+    sent = trail.published or trail.refusal
+    publisher = None if sent is None else sent.publisher
     names = ("connection", "client", "user", "protocol", "channel")
     return None if publisher is None else {name: getattr(publisher, name) for name in names}
 

@@ -16,7 +16,7 @@ from ...common.jobs import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
 from ...model.flow_control import ADMITTED
-from ...model.limits import MAX_BODY_SIZE, check_size
+from ...model.limits import MAX_BODY_SIZE
 from ...model.statistics import SIZE_BUCKETS, count_size
 from ...wire.amqp import decode_properties
 from ...wire.amqp.constants import FRAME_END, HEADER, ROLE_TICKET
@@ -118,7 +118,8 @@ class FramedChannel(ServerChannel):
             content.size = content.remaining = size
             stored = size if size <= self.model.max_message_size else 0
             if size:
-                self.count_content(content.method.exchange, content.properties, stored)
+                method = content.method
+                self.count_content(method.exchange, method.routing_key, content.properties, stored)
         else:
             content.remaining -= len(payload)
             if content.remaining < 0:
@@ -131,9 +132,10 @@ class FramedChannel(ServerChannel):
 
     def _complete(self, content: PartialPublish) -> None:
         self.end_content()
-        check_size(content.size, self.model.max_message_size)
         method, properties = content.method, content.properties
         assert properties is not None
+        if content.size > self.model.max_message_size:
+            self.check_body_size(method.exchange, method.routing_key, properties, content.size)
         count_size(self.model.vhost.broker.size_histogram, content.size)
         self.model.publish(
             method.exchange,

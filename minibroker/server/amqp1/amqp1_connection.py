@@ -200,12 +200,14 @@ class AMQP1Connection(ServerConnection):
             self.hang_up(f"unexpected protocol header after authentication: {header!r}")
         elif not self.broker.profile.prefers_amqp_1:
             self.write(PROTOCOL_HEADER)
-            self.hang_up(
-                f"the client uses AMQP 1.0, which requires a RabbitMQ 4 profile: {header!r}"
-            )
+            reason = "the client uses AMQP 1.0, which requires a RabbitMQ 4 profile"
+            self.record_error(reason)
+            self.hang_up(f"{reason}: {header!r}")
         elif header != frames.SASL_HEADER:
             self.write(frames.SASL_HEADER)
-            self.hang_up(f"the client uses AMQP 1.0 without SASL authentication: {header!r}")
+            reason = "the client uses AMQP 1.0 without SASL authentication"
+            self.record_error(reason)
+            self.hang_up(f"{reason}: {header!r}")
         else:
             self.write(frames.SASL_HEADER)
             offered = self.authenticator.mechanisms
@@ -218,7 +220,7 @@ class AMQP1Connection(ServerConnection):
             self.log_in(init.mechanism or "", init.initial_response or b"")
         except (LoginRefused, CommandInvalid) as error:
             if isinstance(error, CommandInvalid):
-                self.owner.log("login refused", user="", reason=str(error))
+                self.log_refused_login("", str(error))
             self._send_record(records.SaslOutcome(SASL_AUTH_FAILED), SASL)
             self.hang_up("")
         else:

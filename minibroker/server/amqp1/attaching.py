@@ -65,6 +65,7 @@ def attach(session: Session, request: Attach) -> None:
     except ConnectionForced:
         raise
     except AMQPError as error:  # a null terminus signals the rejection (2.6.3)
+        session.model.connection._record_error("channel", error)
         setattr(answer, "source" if request.role else "target", None)
         session.send_record(answer)
         session.detached_handles.add(handle)

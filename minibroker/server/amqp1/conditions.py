@@ -46,6 +46,10 @@ class ConditionError(errors.FrameInvalid):
         self.info = info
         """The `info` map of the error sent to the client."""
 
+    @property
+    def _protocol_name(self) -> str:
+        return self.condition
+
 
 def too_large(size: int, max_size: int) -> ConditionError:
     """Return the error for a message of `size` bytes that exceeds the maximum size."""

@@ -6,6 +6,7 @@ Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Any, TypeAlias
 
 from ...errors import AccessRefused, AMQPError, NotFound
@@ -15,7 +16,7 @@ from ...model.statistics import count_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
 from ...wire.amqp1.sections import Sections, find_data_body, read
 from ...wire.amqp1.values import Symbol
-from ...wire.properties import Properties
+from ...wire.properties import PLAIN, Properties
 from .addresses import PublishTarget, parse_target_address
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError, error_record, too_large
 from .conversion import lazy_properties, to_properties
@@ -27,6 +28,8 @@ PrefixCache: TypeAlias = dict[tuple[PublishTarget | None, bytes], tuple[PublishT
 CACHE_SIZE = 1000
 MAX_CACHED_PREFIX = 256
 """Maximum size in bytes of the sections before a body for their decoded form to be cached."""
+NO_TARGET = PublishTarget("", "")
+"""The target that the history shows for a refused message whose address is invalid or unread."""
 
 
 class IncomingLink(Link, ABC):
@@ -67,7 +70,9 @@ class IncomingLink(Link, ABC):
                 raise ConditionError("amqp:link:transfer-limit-exceeded", text)
         size = len(payload) if incomplete is None else len(incomplete) + len(payload)
         if size > self.session.model.max_message_size:
-            raise too_large(size, self.session.model.max_message_size)
+            error = too_large(size, self.session.model.max_message_size)
+            self.report_oversized(error, size)
+            raise error
         if record.more and not record.aborted:
             self._buffer(payload)
             return
@@ -93,6 +98,9 @@ class IncomingLink(Link, ABC):
     def close(self) -> None:
         """Prevent later confirms from granting credit on the detached link."""
         self._credit = self.credit_max
+
+    def report_oversized(self, error: AMQPError, size: int) -> None:
+        """Report a message that is refused after `size` bytes, if the link publishes messages."""
 
     @abstractmethod
     def handle_message(self, data: bytes, delivery: int, settled: bool) -> None:
@@ -143,7 +151,10 @@ class PublisherLink(IncomingLink):
         if known is None:
             try:
                 known, body = self._read(data, start)
-            except ConditionError as refusal:
+            except AMQPError as refusal:
+                self._report_invalid(refusal, data)
+                if not isinstance(refusal, ConditionError):
+                    raise
                 self._undeliverable(refusal, delivery, settled)
                 return
             if prefix:
@@ -162,6 +173,23 @@ class PublisherLink(IncomingLink):
         if not settled:
             self.pending += 1
             session.unconfirmed[tag] = self, delivery
+
+    def report_oversized(self, error: AMQPError, size: int) -> None:
+        """Report a message that is refused after `size` bytes, without decoding it."""
+        exchange, key = self._target or NO_TARGET
+        self.session.model._report_refusal(error, exchange, key, PLAIN, size)
+
+    def _report_invalid(self, error: AMQPError, data: bytes) -> None:
+        """Report a message that `_read` has refused, with the parts that can be decoded."""
+        target, properties = self._target or NO_TARGET, PLAIN
+        body: bytes | int = len(data)
+        with suppress(AMQPError):
+            message = read(data)
+            body = message.body
+            with suppress(ConditionError):
+                target = self._target_of(message)
+            properties = to_properties(message)
+        self.session.model._report_refusal(error, *target, properties, body)
 
     def _read(self, data: bytes, start: int) -> tuple[tuple[PublishTarget, Properties], bytes]:
         """Decode a message into its target, properties and body.
@@ -221,4 +249,5 @@ class PublisherLink(IncomingLink):
         if settled:
             info: dict[str, Any] = {Symbol("delivery-tag"): self.first_transfer.delivery_tag}
             raise ConditionError(record.condition or "", str(error), info)
+        self.session.model.connection._record_error("channel", error)
         self.session.send_record(Disposition(True, delivery, settled=True, state=Rejected(record)))

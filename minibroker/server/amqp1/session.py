@@ -415,6 +415,7 @@ class Session:
         """Detach a link with an error."""
         record = error_record(error)
         self.log("link closed", record.description)
+        self.model.connection._record_error("channel", error)
         self.detached_handles.add(link.handle)
         self._remove(link)
         self._send_outcomes()
@@ -435,6 +436,7 @@ class Session:
             return
         record = error_record(error)
         self.log("session closed", record.description)
+        self.model.connection._record_error("channel", error)
         self.flush()
         self.send_record(End(record))
         self.ended = True

@@ -6,6 +6,7 @@ and for behaviour that the specification leaves open.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -116,7 +117,19 @@ class MQTTConnection(ServerConnection):
                     return
                 at = bounds[1]
         except AMQPError as error:
+            self._report_if_oversized(error, data, at)
             self.fail(error)
+
+    def _report_if_oversized(self, error: AMQPError, data: bytes, at: int) -> None:
+        """Report the packet at `at` if it is an oversized PUBLISH, with any topic that arrived."""
+        is_oversized = _reason_of(error) is Reason.PACKET_TOO_LARGE
+        if not is_oversized or self.session is None or data[at] >> 4 != mqtt.PUBLISH:
+            return
+        start, end = mqtt.split(data, at, sys.maxsize) or (at, at)
+        topic = ""
+        with suppress(MQTTError):
+            topic = Reader(data, start, min(end, len(data))).text()
+        self.session.report_refusal(error, topic, end - start)
 
     def _await_rest(self, start: bytes, missing: int) -> None:
         """Buffer an incomplete packet. Flow control applies to a large PUBLISH at this point."""
@@ -154,6 +167,7 @@ class MQTTConnection(ServerConnection):
             self.protocol = VERSIONS[self.version]
             packet = mqtt.read_connect(reader, self.version)
             id_was_assigned = not packet.client_id
+            self.client_properties = {"connection_name": packet.client_id}  # for a failed login
             self.user, vhost = log_in(self.authenticator, packet)
             present = self._open(packet, vhost)
         except MQTTError as error:
@@ -232,15 +246,21 @@ class MQTTConnection(ServerConnection):
         answer = bytes((0, reason, 0)) if is_5 else bytes((0, _OLD_CODES.get(reason, 3)))
         self.write(mqtt.packet(mqtt.CONNACK, answer))
         self._will = None
+        if detail:  # a refused login is already recorded
+            self.record_error(detail)
         self.close_model()
         self.hang_up(detail)
 
     def publish(self, reader: Reader, flags: int, timeout: float | None = None) -> None:
         """Handle PUBLISH: validate the packet and publish its message."""
         message = mqtt.read_publish(reader, flags, self.version == MQTT5)
-        if message.qos == 2 and self.version == MQTT5:
-            raise MQTTError(Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported with MQTT 5")
-        message.topic = self._topic(message.topic, message.properties)
+        try:
+            if message.qos == 2 and self.version == MQTT5:
+                raise MQTTError(Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported with MQTT 5")
+            message.topic = self._topic(message.topic, message.properties)
+        except MQTTError as error:
+            self._session.report_refusal(error, message.topic, message.body)
+            raise
         assert self.session is not None  # `_session`, inlined for the hot path
         self.session.publish(message, timeout)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from ...errors import AMQPError
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, validate_publish
 from ...model.events import Cancelled, ChannelClosed, Confirmed, Returned
@@ -18,7 +19,7 @@ from ...wire import mqtt
 from ...wire.amqp import encode_properties_cached
 from ...wire.fields import Table
 from ...wire.mqtt import MQTT5, Connect, MQTTError, Publish, Reason
-from ...wire.properties import PERSISTENT, Properties
+from ...wire.properties import PERSISTENT, PLAIN, Properties
 from ..protocol import ServerConnection
 from .conversion import CLIENT, MAX_TOPIC_SIZE, filter_of, key_of, to_amqp
 from .memory import QueueMemory, has_headroom
@@ -227,7 +228,11 @@ class Session:
                 self._acknowledge(message.identifier, Reason.SUCCESS)
                 return
             self.unreleased.add(message.identifier)
-        values = to_amqp(min(message.qos, 1), message.properties, message.retain)
+        try:
+            values = to_amqp(min(message.qos, 1), message.properties, message.retain)
+        except AMQPError as error:
+            self.report_refusal(error, message.topic, message.body)
+            raise
         if self._subscriptions.no_local:
             values = values.replace(headers={**(values.headers or {}), CLIENT: self.client_id})
         key, channel = _routing_key(message.topic), self._channel
@@ -244,6 +249,10 @@ class Session:
         if message.qos:
             self._awaited[tag] = message.identifier
 
+    def report_refusal(self, error: AMQPError, topic: str, body: bytes | int) -> None:
+        """Report a PUBLISH that is refused before its conversion. `body` may be only a size."""
+        self._channel._report_refusal(error, self._exchange, key_of(topic), PLAIN, body)
+
     def publish_will(self, message: Publish) -> None:
         """Publish the will, bypassing flow control. Without memory headroom it is dropped.
 
@@ -256,7 +265,11 @@ class Session:
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         exchange, key = self._exchange, key_of(message.topic)
-        published = validate_publish(channel, exchange, key, values, message.body)
+        try:
+            published = validate_publish(channel, exchange, key, values, message.body)
+        except AMQPError as error:
+            channel._report_refusal(error, exchange, key, values, message.body)
+            raise
         if channel.journal is not None:
             encode_properties_cached(published.properties)
         if delay:

@@ -9,7 +9,7 @@ from ...common.jobs import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
-from ...model.limits import MAX_BODY_SIZE, check_size
+from ...model.limits import MAX_BODY_SIZE
 from ...wire.fields import short
 from ...wire.native import LargeBody
 from ...wire.properties import Properties
@@ -126,8 +126,9 @@ class NativeChannel(ServerChannel):
             raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: {short.repr(size)}")
         if size > MAX_BODY_SIZE:
             raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}")
-        check_size(size, self.model.max_message_size)
-        self.count_content(route[0], route[2], size)
+        if size > self.model.max_message_size:
+            self.check_body_size(*route[:3], size)
+        self.count_content(route[0], route[1], route[2], size)
         self.content = LargePublish(route, LargeBody(size))
         if not size:
             self._complete(self.content)

@@ -1,0 +1,224 @@
+"""A publish that the broker refuses is in the history and the error log, for every protocol."""
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+import pytest
+
+from minibroker import Broker, Properties
+from minibroker.cli.remote.tail import format_line
+from minibroker.errors import AMQPError, NotFound
+from minibroker.model.profile import get_profile
+from minibroker.server.incomplete import UNCOUNTED_BYTES
+from minibroker.testing import TestBroker
+from minibroker.wire.amqp import spec
+from minibroker.wire.amqp1.records import MessageProperties
+from minibroker.wire.native import PUBLISH, pack_properties
+from minibroker_client import Connection, exceptions
+
+from ..server import pair
+from ..server.amqp1 import amqp1_pair
+from ..server.mqtt.mqtt_pair import Device
+from ..server.native.native_pair import NativeClient
+from ..support.counting import calls
+
+MAX_SIZE = 70_000
+
+
+@dataclass
+class Sent:
+    error: str
+    exchange: str = "amq.topic"
+    key: str = "order"
+    body: bytes = b"order-1031"
+    properties: tuple = ()
+
+
+CASES = {
+    "missing": Sent("no exchange 'evnets'", "evnets"),
+    "internal": Sent("internal exchange 'inner'", "inner"),
+    "forbidden": Sent("access to exchange 'amq.direct'", "amq.direct"),
+    "topic": Sent("access to topic 'secret'", key="secret"),
+    "user_id": Sent("user_id property set to", properties=(("user_id", "bob"),)),
+    "expiration": Sent("invalid expiration", properties=(("expiration", "soon"),)),
+    "too large": Sent("max", body=bytes(MAX_SIZE + 1)),
+    "wildcard": Sent("contains a wildcard", key="#"),
+}
+
+
+@pytest.fixture
+def broker(clock, request):
+    profile = replace(get_profile(), max_message_size=getattr(request, "param", MAX_SIZE))
+    with Broker(clock=clock, history=20, profile=profile) as broker:
+        with broker.connect() as connection:
+            connection.channel().declare_exchange("events", "topic")
+            connection.channel().declare_exchange("inner", internal=True)
+        yield broker
+
+
+def in_process(broker, api, sent):
+    with Connection(broker) as connection, pytest.raises(exceptions.ChannelError):
+        connection.channel().publish(sent.exchange, sent.key, sent.body, dict(sent.properties))
+
+
+def amqp(broker, api, sent, *first):
+    client = pair.Client(broker).open(1)
+    client.send(1, *first)
+    properties = Properties(**dict(sent.properties))
+    client.publish(1, sent.body, exchange=sent.exchange, key=sent.key, properties=properties)
+
+
+def transaction(broker, api, sent):
+    amqp(broker, api, sent, spec.TxSelect())
+
+
+def native(broker, api, sent):
+    route = [sent.exchange, sent.key, pack_properties(Properties(**dict(sent.properties))), False]
+    body = sent.body if len(sent.body) < 1000 else len(sent.body)  # a large body is announced
+    NativeClient(broker).open(1).send([PUBLISH, 1, [route, body]])
+
+
+def amqp1(broker, api, sent):
+    client, address = amqp1_pair.Client(broker).login(), f"/exchanges/{sent.exchange}/{sent.key}"
+    client.sender(address if len(sent.body) > MAX_SIZE else None)
+    user = dict(sent.properties).get("user_id", "guest").encode()
+    client.publish(sent.body, before=MessageProperties(user_id=user, to=address).encoded())
+
+
+def mqtt(broker, api, sent):
+    device = Device(broker, 5)
+    device.connect()
+    device.publish(sent.key, sent.body)
+
+
+def mqtt_will(broker, api, sent):
+    device = Device(broker)
+    device.connect(will=(sent.key, sent.body, 0, False))
+    device.server.lost()
+
+
+def http(broker, api, sent):
+    message = {"routing_key": sent.key, "properties": dict(sent.properties)}
+    message |= {"payload": sent.body.decode(), "payload_encoding": "string"}
+    assert api("POST", f"/exchanges/%2F/{sent.exchange}/publish", message).status >= 400
+
+
+COMMON = ["internal", "forbidden", "topic", "user_id", "too large"]
+WAYS = {
+    in_process: [*COMMON, "missing", "expiration"],
+    amqp: [*COMMON, "missing", "expiration"],
+    transaction: ["missing", "user_id"],
+    native: [*COMMON, "missing", "expiration"],
+    amqp1: [*COMMON, "missing"],
+    mqtt: ["topic", "too large", "wildcard"],
+    mqtt_will: ["topic"],
+    http: [*COMMON, "expiration"],
+}
+
+
+@pytest.mark.parametrize(("way", "case"), [(way, each) for way in WAYS for each in WAYS[way]])
+def test_a_refused_message_is_recorded_once_with_its_error(broker, api, way, case):
+    broker._materialize_guest()
+    broker.set_permissions("guest", "/", write="^(?!amq.direct)")
+    broker.set_topic_permissions("guest", "/", "amq.topic", write="^order")
+    sent = CASES[case]
+    way(broker, api, sent)
+    [row] = api.get("/history?outcome=refused")["messages"]
+    assert (row["exchange"], row["routing_key"]) == (sent.exchange, sent.key)
+    assert (row["outcome"], row["queues"]) == ("refused", [])
+    assert sent.error in row["refusal"]["error"]
+    assert row["refusal"]["closest_exchange"] == ("events" if case == "missing" else None)
+    assert row["payload_bytes"] >= len(sent.body)
+    assert row["preview"] == ("" if "large" in case else "order-1031")
+    details = api.get(f"/history/%2F/{row['id']}")
+    assert (details["publisher"]["user"], details["unroutable"]) == ("guest", None)
+    assert details["resendable"] == ("large" not in case)
+    if way not in {http, mqtt_will}:  # neither has a channel or a connection left to close
+        [error] = api.get("/client-errors")
+        assert (error["exchange"], error["user"]) == (sent.exchange, "guest")
+        assert sent.error in error["error"]
+
+
+@pytest.mark.parametrize("broker", [2 * UNCOUNTED_BYTES], indirect=True)
+@pytest.mark.parametrize("way", [amqp, native])
+def test_a_message_that_is_refused_before_its_body_arrives_is_recorded(broker, api, way):
+    broker._materialize_guest()
+    broker.set_permissions("guest", "/", write="^$")
+    way(broker, api, Sent("", body=bytes(UNCOUNTED_BYTES + 1)))
+    [row] = api.get("/history")["messages"]
+    assert (row["routing_key"], row["payload_bytes"]) == ("order", UNCOUNTED_BYTES + 1)
+    assert row["refusal"]["error"].startswith("ACCESS_REFUSED")
+
+
+def refuse(channel, exchange, key="", body=b"order-1031", **properties):
+    with pytest.raises(AMQPError):
+        channel.publish(exchange, key, body, Properties(**properties))
+
+
+@pytest.mark.parametrize(
+    ("query", "found"),
+    [
+        ("search=order-1031", 1), ("search=NOT_FOUND", 1), ("exchange=evnets", 1),
+        ("routing_key=order.*", 1), ("header=shop=7", 1), ("outcome=refused&from=0", 1),
+        ("outcome=unroutable&exchange=evnets", 0), ("search=hidden", 0),
+    ],
+)  # fmt: skip
+def test_filters_find_a_refused_message(broker, api, query, found):
+    channel = broker.connect().channel()
+    channel.publish("events", "", b"")  # the next publish takes the fast path
+    refuse(channel, "evnets", "order.paid", headers={"shop": 7})
+    refuse(channel, "events", body=b"", headers={"BCC": ["hidden"]}, expiration="x" * 9)
+    assert api.get(f"/history?{query}")["matched"] == found + (query == "outcome=refused&from=0")
+
+
+def test_a_viewer_sees_only_readable_refusals_and_suggestions(broker, as_user):
+    channel = broker.connect().channel()
+    for exchange in ("evnets", "secret", "celeryev"):
+        refuse(channel, exchange)
+    ann = as_user("ann", "administrator")
+    broker.set_permissions("ann", "/", read="^evn|^celery")
+    rows = ann.get("/history?control=hide")["messages"]
+    assert [row["exchange"] for row in rows] == ["celeryev", "evnets"]
+    assert "events" not in json.dumps(rows)
+
+
+@pytest.mark.parametrize(
+    ("exchange", "key"),
+    [(None, ""), ("\ud800", ""), ("", "k" * 99_999)],
+    ids=["none", "surrogate", "long"],
+)
+def test_any_address_is_stored_as_short_text(broker, api, exchange, key):
+    refuse(broker.connect().channel(), exchange, key)
+    assert 0 < len(api("GET", "/history/%2F/1").content) < 10_000
+
+
+def test_refused_messages_count_towards_the_limit(broker, api):
+    channel = broker.connect().channel()
+    for _ in range(30):
+        refuse(channel, "evnets")
+    page = api.get("/history")
+    assert (page["stored"], page["evicted"]) == (20, 10)
+
+
+def test_tail_prints_the_whole_error_as_text(broker, api):
+    refuse(broker.connect().channel(), "events\x1b", "order." * 20)
+    line = format_line(api.get("/history")["messages"][0], 80)
+    assert "\x1b" not in line
+    assert " refused " in line
+    assert line.endswith("in vhost '/'; did you mean 'events'?]  order-1031")
+
+
+def test_an_accepted_publish_makes_no_call_for_refusals(broker):
+    channel = broker.connect().channel()
+    for key in ("first publish", "uncached route", "uncached route"):
+        names = calls(lambda key=key: channel.publish("events", key, b""))
+        assert not [each for each in names if "refus" in each]
+
+
+def test_the_test_kit_does_not_count_a_refused_message_as_published():
+    with TestBroker() as broker:
+        with suppress(NotFound):
+            broker.connect().channel().publish("evnets", "", b"")
+        assert broker.published() == []
+        assert [each.code for each in broker.errors()] == [404]
