@@ -1,8 +1,8 @@
-// How the work for an open message ended: its exception and traceback, or why that is unknown.
+// How the work for an open message ended: its exception and traceback, or why that is unknown, or why it was refused.
 
 import { button } from "./components.js";
 import { h } from "./dom.js";
-import { failureKind, hasUnknownResult } from "./message_parts.js";
+import { exchangeLink, failureKind, hasUnknownResult } from "./message_parts.js";
 
 // The section shows this header, so the list of headers omits it.
 export const isTracebackHeader = ({ name, value }, { failure }) => name === "x-exception-traceback" && value === failure?.traceback;
@@ -29,7 +29,18 @@ function unknownResult() {
   );
 }
 
+function refusalSection({ vhost, refusal: { error, closest_exchange: closest } }) {
+  return h(
+    "section",
+    { key: "result", class: "result result-bad" },
+    h("h3", null, "Refused by the broker"),
+    h("p", { class: "exception" }, error),
+    closest && h("p", null, "Did you mean exchange ", exchangeLink(vhost, closest), "?"),
+  );
+}
+
 export function resultSection(page, message) {
+  if (message.refusal) return refusalSection(message);
   if (!message.failure) return hasUnknownResult(message) && unknownResult();
   const { exception, traceback } = message.failure;
   const kind = failureKind(message);

@@ -1,6 +1,7 @@
 // The entry point: routing between views, and their shared API responses, notices and login.
 
 import { call, hasLogin, logIn, logOut, Watch } from "./api.js";
+import { clientErrors } from "./client_errors.js";
 import { channels, connection, connections } from "./connections.js";
 import { definitions } from "./definitions.js";
 import { h, show } from "./dom.js";
@@ -25,6 +26,7 @@ const VIEWS = {
   try: { all: routingTest, title: "Test routing", icon: "routing" },
   connections: { all: connections, one: connection, title: "Connections", icon: "connections" },
   channels: { all: channels, title: "Channels", icon: "channels" },
+  errors: { all: clientErrors, title: "Client errors", icon: "warn" },
   test: { all: testing, title: "Clock and faults", icon: "clock" },
   users: { all: users, title: "Users", icon: "users", group: "Administration" },
   permissions: { all: permissions, title: "Permissions", icon: "permissions", group: "Administration" },

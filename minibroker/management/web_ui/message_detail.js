@@ -2,10 +2,10 @@
 
 import { ApiError, call, getBlob, path } from "./api.js";
 import { Body } from "./bodies.js";
-import { button, definitionList, nameText, routingKey } from "./components.js";
+import { button, definitionList, nameText, routingKey, writeTable } from "./components.js";
 import { count, duration, h, viewUrl } from "./dom.js";
 import { isTracebackHeader, resultSection } from "./failures.js";
-import { headersOf, propertiesOf } from "./headers.js";
+import { editableHeaders, headersOf, propertiesOf } from "./headers.js";
 import { clockTime, dateText, etaText, exchangeLink, historyUrl, journeyBadge, queueLink, summary } from "./message_parts.js";
 import { PROPERTIES } from "./publishing.js";
 import { resendForm } from "./resending.js";
@@ -14,7 +14,7 @@ const MAX_RELATED = 10;
 const STEP_KINDS = new Map([
   ...["acked", "succeeded"].map((what) => [what, "ok"]),
   ...["requeued", "expired", "held", "returned", "fault", "retried", "revoked"].map((what) => [what, "warn"]),
-  ...["rejected", "maxlen", "delivery_limit", "dead-lettered", "refused", "lost", "failed"].map((what) => [what, "bad"]),
+  ...["rejected", "maxlen", "delivery_limit", "dead-lettered", "refused", "lost", "failed", "error"].map((what) => [what, "bad"]),
 ]);
 const DEATH_REASONS = new Map([
   ["rejected", "Rejected by a consumer of"],
@@ -24,6 +24,7 @@ const DEATH_REASONS = new Map([
 ]);
 
 const section = (title, ...content) => h("section", { key: title }, h("div", { class: "part-head" }, h("h3", null, title)), content);
+const isBodyMissing = ({ refusal, resendable, preview }) => Boolean(refusal) && !resendable && !preview;
 const code = (text) => h("code", null, text);
 
 function taskSection({ framework, name, id, args, kwargs, retries, eta }) {
@@ -40,7 +41,15 @@ function taskSection({ framework, name, id, args, kwargs, retries, eta }) {
   );
 }
 
-function unroutableSection({ unroutable: { reason, nearest }, exchange, routing_key: key }, vhost) {
+// The URL has the headers as the form shows them, with the type tags that a headers exchange needs.
+function routingTestLink(message, vhost) {
+  const headers = writeTable(message.typed_headers ? editableHeaders(message) : propertiesOf(message).headers);
+  const query = new URLSearchParams({ vhost, exchange: message.exchange, routing_key: message.routing_key, ...(headers && { headers }) });
+  return h("p", { class: "routing-test" }, h("a", { href: `#/try?${query}` }, "Test the routing"));
+}
+
+function unroutableSection(message, vhost) {
+  const { reason, nearest } = message.unroutable;
   return h(
     "section",
     { key: "unroutable", class: "unroutable" },
@@ -57,7 +66,7 @@ function unroutableSection({ unroutable: { reason, nearest }, exchange, routing_
         Boolean(nearest.routing_key) && [" with ", routingKey(nearest.routing_key)],
         ` (${nearest.because}).`,
       ),
-    h("p", null, h("a", { href: `#/try?${new URLSearchParams({ vhost, exchange, routing_key: key })}` }, "Test the routing")),
+    routingTestLink(message, vhost),
   );
 }
 
@@ -135,6 +144,7 @@ function routeSection(message, vhost) {
       ["Expires in", expiresIn === undefined ? null : duration(Math.max(expiresIn, 0))],
       ["Due in", dueIn === undefined ? null : duration(dueIn)],
     ]),
+    !message.unroutable && routingTestLink(message, vhost),
   );
 }
 
@@ -253,7 +263,7 @@ export class MessageDetail {
     // A task has many headers, so its properties go into the other column.
     const content = [
       message.task && taskSection(message.task),
-      this.body.show(isComplete && (() => this.download())),
+      !isBodyMissing(message) && this.body.show(isComplete && (() => this.download())),
       headersSection(headers.filter((each) => each !== deaths && !isTracebackHeader(each, message))),
       !message.task && properties,
     ];
@@ -297,7 +307,8 @@ export function historyDetail(page, vhost, id) {
       code("minibroker serve --history N"),
       " sets their number.",
     ],
-    obstacle: (message) => !message.resendable && "This message cannot be resent, because the history holds only the beginning of its body.",
+    obstacle: (message) =>
+      !message.resendable && `This message cannot be resent, because the history ${isBodyMissing(message) ? "does not hold" : "holds only the beginning of"} its body.`,
     resend: (message) => resendForm(page, message, `${apiPath}/resend`),
     rawBody: () => getBlob(`${apiPath}/body`),
     url: viewUrl("messages", vhost, id),

@@ -68,7 +68,8 @@ export class MessageList {
       const isSelectingText = !event.target.closest("button") && event.currentTarget.contains(getSelection().anchorNode) && !getSelection().isCollapsed;
       if (!event.target.closest("label") && !isSelectingText) this.toggle(id, row);
     };
-    const route = `Published to ${exchangeName(row.exchange)} with routing key “${row.routing_key}”`;
+    const hasError = Boolean(row.failure || row.refusal);
+    const route = `${row.refusal ? "Sent" : "Published"} to ${exchangeName(row.exchange)} with routing key “${row.routing_key}”`;
     const targets = row.exchange === "" && queues[0] === row.routing_key ? queues.slice(1) : queues;
     return h(
       "li",
@@ -85,7 +86,7 @@ export class MessageList {
         }),
         h("span", { class: "row-lead" }, lead),
         h("span", { class: "row-state", id: `state-${id}` }, state),
-        h("span", { class: "row-summary", id: `summary-${id}` }, h("span", { class: "summary" }, summary(row), !row.failure && resultNote(row)), row.failure && resultNote(row)),
+        h("span", { class: "row-summary", id: `summary-${id}` }, h("span", { class: "summary" }, summary(row), !hasError && resultNote(row)), hasError && resultNote(row)),
         h(
           "span",
           { class: "row-route", title: queues.length ? `${route}. Queues: ${queues.join(", ")}` : route },

@@ -19,6 +19,7 @@ export const OUTCOMES = new Map([
   ["dead-lettered", ["bad", "Sent to a dead-letter exchange, or to a worker's dead-letter queue"]],
   ["dropped", ["bad", "Discarded by the broker"]],
   ["removed", [null, "Purged, deleted or moved"]],
+  ["refused", ["bad", "The broker refused the publish with an error"]],
   ["unroutable", ["bad", "Routed to no queue"]],
 ]);
 
@@ -40,7 +41,11 @@ export function journeyBadge(row) {
 
 // Returns the note that follows a message's summary in a list.
 export function resultNote(row) {
-  const { failure, outcomes = [] } = row;
+  const { failure, refusal, outcomes = [] } = row;
+  if (refusal) {
+    const text = (refusal.closest_exchange ? `Did you mean '${refusal.closest_exchange}'? ` : "") + refusal.error; // the end may be cut off
+    return h("span", { class: "result-note result-bad", title: text }, text);
+  }
   if (failure) return h("span", { class: `result-note result-${failureKind(row)}`, title: failure.exception }, failure.exception);
   if (hasUnknownResult(row)) return h("span", { class: "muted nowrap" }, "result unknown");
   return row.outcome === "acked" && outcomes.includes("retried") && badge("retried", "warn", "Acked after a failed attempt");
@@ -71,10 +76,10 @@ function callText({ args, kwargs }) {
 }
 
 // Returns a message's line in a list: its task call, or else the beginning of its body.
-export function summary({ task, preview, payload, payload_encoding: encoding, payload_bytes: length }) {
+export function summary({ task, preview, payload, payload_encoding: encoding, payload_bytes: length, refusal }) {
   if (!task) {
     const text = preview ?? (encoding === "base64" ? "" : payload.slice(0, 200));
-    return h("span", { class: text ? "summary-text" : "summary-text muted" }, text || (length ? "(binary)" : "(empty)"));
+    return h("span", { class: text ? "summary-text" : "summary-text muted" }, text || (!length ? "(empty)" : refusal ? "(body not stored)" : "(binary)"));
   }
   return [
     h("span", { class: "summary-text" }, h("b", null, task.name), callText(task)),

@@ -1,6 +1,7 @@
 // The overview: warnings, charts and the topology map, or instructions if the broker is empty.
 
 import { charts, SAMPLES } from "./chart.js";
+import { CLIENT_ERRORS } from "./client_errors.js";
 import { emptyState, searchBox } from "./components.js";
 import { routesByVhost } from "./dead_letters.js";
 import { count, h } from "./dom.js";
@@ -20,6 +21,10 @@ const NODES = "nodes?columns=name,mem_alarm,disk_free_alarm";
 const WHOAMI = "whoami";
 const INACTIVE = "inactive-settings";
 const UNROUTABLE = "history?outcome=unroutable&control=hide&count=200";
+const FAILED = "history?outcome=failed&count=200";
+
+// Searching the history slows a busy broker down, so only a broker with Celery's exchanges is searched for failed tasks.
+const isCeleryExchange = ({ name }) => name === "celery" || name === "celeryev" || name.endsWith(".pidbox");
 
 // Returns the `Routes` of each virtual host, which are rebuilt only when a response has changed.
 function routesOf(page, now) {
@@ -92,7 +97,8 @@ export const overview = {
   title: () => "Overview",
   paths(_, page) {
     const hasUnroutable = unroutableCount(page.data(OVERVIEW) ?? {}) > 0;
-    return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, INACTIVE, ...(hasUnroutable ? [UNROUTABLE] : [])];
+    const searches = [hasUnroutable && UNROUTABLE, page.data(EXCHANGES)?.some(isCeleryExchange) && FAILED].filter(Boolean);
+    return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, INACTIVE, CLIENT_ERRORS, ...searches];
   },
   show(page) {
     const required = [OVERVIEW, QUEUES, EXCHANGES, BINDINGS];
@@ -105,6 +111,8 @@ export const overview = {
       overview: totals,
       history: page.data(UNROUTABLE),
       isLoading: !page.data(UNROUTABLE) && !page.failure(UNROUTABLE),
+      errors: page.data(CLIENT_ERRORS) ?? [],
+      failed: page.data(FAILED),
       inactive: page.data(INACTIVE) ?? [],
       nodes: page.data(NODES) ?? [],
       vhosts: [...vhosts.values()],

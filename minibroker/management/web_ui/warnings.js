@@ -3,13 +3,16 @@
 // An entry is {level, title, text, items, action}. The level is "bad" if messages are being lost or blocked, "warn" if
 // something probably needs attention, and "info" otherwise.
 
+import { clientName, errorsUrl, lastTime, refusedUrl } from "./client_errors.js";
 import { badge, nameLink } from "./components.js";
 import { count, duration, exchangeName, h, viewUrl } from "./dom.js";
 import { icon } from "./icons.js";
+import { historyUrl } from "./message_parts.js";
 
 const MAX_ITEMS = 4; // shown per entry
 const LEVELS = { bad: "Failure", warn: "Warning", info: "Note" };
-const RECENT = 600_000; // milliseconds for which dropped messages count as a current failure
+const RECENT = 600_000; // milliseconds for which dropped messages and failed tasks count as current
+const ERROR_KINDS = { channel: "channel error", connection: "connection error", login: "failed login" };
 // These store retained messages, wills, and messages for clients that are offline.
 const MQTT_QUEUE = /^mqtt-(retained|will-|subscription-)/;
 
@@ -64,6 +67,41 @@ function unroutable(overview, history) {
     return item(`#/messages?${query}`, `${exchangeName(exchange)} → ${key || "(empty key)"}`, isComplete && count(times));
   };
   return { level, title, action, ...itemsOf(destinations(rows), toItem) };
+}
+
+// An item on a line of its own: a link, followed by its circumstances.
+function eventItem(href, text, number, time, ...facts) {
+  const circumstances = [...facts, number > 1 && `${count(number)} times`].filter(Boolean).map((each) => `${each} · `);
+  return h("li", { class: "event" }, h("a", { href, title: text }, text), h("span", { class: "muted" }, circumstances, lastTime(time)));
+}
+
+// The 404 for a passive declaration is a kind of its own, which is no warning.
+function recentErrors(errors) {
+  return Object.entries(ERROR_KINDS).map(([kind, noun]) => {
+    const groups = errors.filter((each) => each.kind === kind && each.recent);
+    const total = groups.reduce((sum, each) => sum + each.count, 0);
+    const toItem = (each) =>
+      eventItem(each.exchange === null ? errorsUrl(kind) : refusedUrl(each), each.error, each.count, each.last_time, each.user && `user ${each.user}`, clientName(each) || each.protocol);
+    const entry = listing("warn", groups, () => count(total, noun), toItem);
+    return entry && { ...entry, action: [errorsUrl(kind), "Show details"] };
+  });
+}
+
+// `history` is the API's list of the newest failed messages, which includes a `Worker`'s dead letters.
+function failedTasks(overview, history) {
+  const rows = (history?.messages ?? []).filter((each) => each.task?.framework === "celery");
+  if (rows.length === 0) return null;
+  const byName = new Map();
+  for (const row of rows) byName.set(row.task.name, [...(byName.get(row.task.name) ?? []), row]);
+  const toItem = ([name, [{ vhost, id, time, failure }, ...older]]) =>
+    eventItem(viewUrl("messages", vhost, id), failure ? `${name}: ${failure.exception}` : name, older.length + 1, time);
+  const now = overview.queue_totals?.messages_details?.samples?.[0]?.timestamp;
+  return {
+    level: now - rows[0].time > RECENT ? "info" : "warn",
+    title: `${history.next === null ? "" : "At least "}${count(rows.length, "Celery task")} failed`,
+    action: [historyUrl({ outcome: "failed" }), "Show tasks"],
+    ...itemsOf([...byName], toItem),
+  };
 }
 
 function inactiveSettings(sentences) {
@@ -130,8 +168,16 @@ function draw({ level, title, text, items, more, action }) {
 }
 
 // `vhosts` is the list of each virtual host's `Routes`. `isLoading` is true until the history has answered.
-export function warnings({ overview, history, isLoading, inactive, nodes, vhosts, flow, now }) {
-  const entries = [...alarms(nodes), isLoading ? null : unroutable(overview, history), inactiveSettings(inactive), missingTargets(vhosts), ...ofQueues(vhosts, flow, now)];
+export function warnings({ overview, history, isLoading, errors, failed, inactive, nodes, vhosts, flow, now }) {
+  const entries = [
+    ...alarms(nodes),
+    isLoading ? null : unroutable(overview, history),
+    ...recentErrors(errors),
+    failedTasks(overview, failed),
+    inactiveSettings(inactive),
+    missingTargets(vhosts),
+    ...ofQueues(vhosts, flow, now),
+  ];
   const sorted = Object.keys(LEVELS).flatMap((level) => entries.filter((each) => each?.level === level));
   return sorted.length > 0 && h("ul", { class: "warnings card", key: "warnings", "aria-label": "Warnings" }, sorted.map(draw));
 }

@@ -44,7 +44,7 @@ def views(url):
     connection = next(
         it["name"] for it in get(url, "connections") if it.get("user_provided_name") == "billing"
     )
-    lists = ("messages", "queues", "exchanges", "connections", "channels", "definitions")
+    lists = ("messages", "queues", "exchanges", "connections", "channels", "errors", "definitions")
     return {
         "overview": "#/",
         **{name: f"#/{name}" for name in (*lists, "users", "permissions", "vhosts", "policies")},

@@ -1,0 +1,65 @@
+"""Refused messages, client errors and failed tasks in the web UI."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from minibroker import Broker, Properties
+from minibroker.wire.amqp import spec
+
+from ...server.pair import Client
+from ..api_client import ApiClient
+from ..celery_messages import CeleryMessages
+
+expect = pytest.importorskip("playwright.sync_api").expect
+SENT_AT = datetime(2024, 1, 1, tzinfo=UTC)
+
+
+@pytest.fixture
+def broker():
+    with Broker(history=100) as broker:
+        yield broker
+
+
+def test_the_overview_leads_from_errors_to_their_details(open_page, url, broker, channel):
+    channel.declare_exchange("<b>events", "topic")
+    Client(broker).open(1).send(1, spec.QueueDeclare("probe", passive=True))
+    for _ in range(2):
+        Client(broker).open(1).publish(1, b"order-1031", exchange="<b>evnets")
+    ApiClient(url, "<i>ann", "hunter2")("GET", "/whoami")
+    celery = CeleryMessages(channel)
+    celery.run("a")
+    celery.event("a", "failed")
+    page = open_page(url)
+    warnings = page.get_by_role("list", name="Warnings")
+    titles = ["2 channel errors", "1 failed login", "1 Celery task failed"]
+    expect(warnings.locator("strong")).to_have_text(titles)
+    expect(warnings).to_contain_text("user <i>ann")
+
+    warnings.get_by_role("link", name="no exchange '<b>evnets'").click()
+    expect(page.locator(".row-state .bad")).to_have_text(["refused", "refused"])
+    page.get_by_role("button", name="Open message 1").click()
+    expect(page.locator(".result")).to_contain_text("Did you mean exchange <b>events?")
+
+    page.go_back()
+    warnings.get_by_role("link", name="shop.pay: KeyError('card')").click()
+    expect(page.get_by_role("region", name="Traceback")).to_be_visible()
+
+    page.go_back()
+    warnings.get_by_role("link", name="no such user").click()
+    kinds = page.get_by_role("table", name="Client errors").locator(".badge")
+    expect(kinds).to_have_text(["failed login"])
+    page.get_by_role("link", name="Show all kinds").click()
+    expect(kinds).to_have_text(["failed login", "channel error", "existence check"])
+
+
+def test_a_message_links_to_the_routing_test_with_its_headers(open_page, url, broker):
+    broker.add_vhost("a&b")
+    channel, headers = broker.connect("a&b").channel(), {"shop": 7, "id": "7", "a=b": "x\ny"}
+    channel.declare_queue("jobs", durable=True)
+    channel.bind_queue("jobs", "amq.headers", "", headers)
+    channel.publish("amq.headers", "k#1", b"", Properties(headers=headers | {"at": SENT_AT}))
+    page = open_page(f"{url}/#/messages/a%26b/1")
+    page.get_by_role("link", name="Test the routing").click()
+    expect(page.get_by_text("The message would be routed to jobs.")).to_be_visible()
+    expect(page.get_by_label("Routing key")).to_have_value("k#1")
