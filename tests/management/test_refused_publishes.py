@@ -115,9 +115,14 @@ WAYS = {
     mqtt_will: ["topic"],
     http: [*COMMON, "expiration"],
 }
+TABLE = [
+    pytest.param(way, case, marks=() if case in {"missing", "too large"} else pytest.mark.full)
+    for way, cases in WAYS.items()
+    for case in cases
+]
 
 
-@pytest.mark.parametrize(("way", "case"), [(way, each) for way in WAYS for each in WAYS[way]])
+@pytest.mark.parametrize(("way", "case"), TABLE)
 def test_a_refused_message_is_recorded_once_with_its_error(broker, api, way, case):
     broker._materialize_guest()
     broker.set_permissions("guest", "/", write="^(?!amq.direct)")
@@ -156,6 +161,7 @@ def refuse(channel, exchange, key="", body=b"order-1031", **properties):
         channel.publish(exchange, key, body, Properties(**properties))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("query", "found"),
     [
