@@ -113,7 +113,7 @@ WAYS = {
     amqp1: [*COMMON, "missing"],
     mqtt: ["topic", "too large", "wildcard"],
     mqtt_will: ["topic"],
-    http: [*COMMON, "expiration"],
+    http: [*COMMON, "missing", "expiration"],
 }
 TABLE = [
     pytest.param(way, case, marks=() if case in {"missing", "too large"} else pytest.mark.full)

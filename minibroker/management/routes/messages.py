@@ -55,12 +55,15 @@ ACK_MODES: dict[str, Callable[[Channel, int], None]] = {
 def _publish(request: ApiRequest) -> object:
     body = request.parse_large_body()
     body.ensure_keys("routing_key", "properties", "payload", "payload_encoding")
-    exchange = request.exchange().name
-    payload, key, properties = payload_of(body), body.text("routing_key"), properties_of(body)
-    # Reject properties that AMQP cannot encode; an in-memory broker would only warn.
-    encode_properties(properties)
-    with request.channel() as channel:
-        return {"routed": publish(channel, exchange, key, payload, properties)}
+    try:
+        payload, key, properties = payload_of(body), body.text("routing_key"), properties_of(body)
+        # Reject properties that AMQP cannot encode; an in-memory broker would only warn.
+        encode_properties(properties)
+        with request.channel() as channel:
+            return {"routed": publish(channel, request.exchange_name(), key, payload, properties)}
+    except (ApiError, TypeError, ValueError):
+        request.exchange()  # the 404 takes precedence, but the history must record the message
+        raise
 
 
 def _publish_limits(request: ApiRequest) -> object:
