@@ -227,8 +227,9 @@ class Contents:
 
         That is the last queue that dead-lettered a message after a rejection or at its delivery
         limit, or else the work queue in which it expired or overflowed. If the queue no longer
-        exists or cannot be determined, the message stays. The `x-death` header is removed, and the
-        headers `x-requeued-from` and `x-requeue-count` record the requeue. Each message is moved
+        exists, the message is republished with its original exchange and routing keys. If the queue
+        cannot be determined, the message stays. The `x-death` header is removed, and the headers
+        `x-requeued-from` and `x-requeue-count` record the requeue. Each message is moved
         atomically, as by `move`.
 
         Args:

@@ -98,9 +98,10 @@ def to_origin(
 ) -> PlannedMove | SkipReason:
     """Plan to return a dead-lettered message to the queue in which it failed.
 
-    Its death history is removed, because consumers use it to count attempts, and headers record
-    that it was requeued from `source`. If `only` is given, messages from other origin queues are
-    not selected.
+    If that queue no longer exists, the message is routed with its original exchange and routing
+    keys. Its death history is removed, because consumers use it to count attempts, and headers
+    record that it was requeued from `source`. If `only` is given, messages from other origin queues
+    are not selected.
     """
     origins = [each for each in possible_origins(message, vhost) if only in {None, each.queue}]
     if not origins:
@@ -114,9 +115,6 @@ def to_origin(
     origin = origins[0]
     if origin.queue == source:
         return "the message failed in this queue"
-    queue = vhost.queues.get(origin.queue)
-    if queue is None:
-        return f"queue '{origin.queue}' no longer exists; declare it again, or move the message"
     headers = strip_death_headers(message.headers)
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
@@ -124,7 +122,13 @@ def to_origin(
     properties = message.properties.replace(headers=sorted_table(headers))
     keys = origin.routing_keys or (message.routing_key,)
     sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
-    return _plan_direct(vhost, sent, queue)
+    queue = vhost.queues.get(origin.queue)
+    if queue is not None:
+        return _plan_direct(vhost, sent, queue)
+    planned = _plan_routed(vhost, sent)
+    if isinstance(planned, PlannedMove):
+        return planned
+    return f"queue '{origin.queue}' no longer exists, and {planned}"
 
 
 def _readdress(

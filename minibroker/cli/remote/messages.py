@@ -7,7 +7,7 @@ import json
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -265,7 +265,7 @@ def run_requeue(api: Api, options: Namespace) -> int:
         raise RequestRejected(
             f"{api.address} is RabbitMQ or an older MiniBroker, without --dry-run"
         )
-    return _print_result(options, plan, "to be requeued")
+    return _print_result(options, plan, "to be requeued", _targets(plan))
 
 
 def _selection(options: Namespace, **fields: str | None) -> dict[str, Any]:
@@ -294,13 +294,15 @@ def _change_messages(
     return _print_result(options, found, done)
 
 
-def _print_result(options: Namespace, found: Any, done: str) -> int:
+def _print_result(
+    options: Namespace, found: Any, done: str, targets: Sequence[tuple[str, int]] = ()
+) -> int:
     if options.json:
         print_json(found)
     else:
         uncounted = "not all" if found["left"] else "all"
         total = f"{uncounted if found['count'] is None else found['count']} {done}"
-        print(f"{total}: {counts_by_queue(targets)}" if (targets := _targets(found)) else total)
+        print(f"{total}: {counts_by_queue(targets)}" if targets else total)
         for each in found["left"]:
             print(f"{each['count']} not {done}: {printable(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

@@ -304,7 +304,7 @@ def test_origin_selects_the_dead_letters_of_one_queue(broker: Broker, letters: C
     assert [len(bodies(broker, name)) for name in ("work", "other", "dead")] == [0, 2, 2]
 
 
-def test_dead_letters_of_a_deleted_queue_are_not_routed_to_other_queues(
+def test_dead_letters_of_a_deleted_queue_use_their_original_route(
     broker: Broker, letters: Channel
 ) -> None:
     letters.bind_queue("work", "amq.direct", "k")
@@ -316,9 +316,10 @@ def test_dead_letters_of_a_deleted_queue_are_not_routed_to_other_queues(
     letters.bind_queue("work2", "amq.direct", "k")
     letters.publish("", "dead", b"3")
     moved = broker.contents.requeue("dead")
-    assert (moved.count, bodies(broker, "work2")) == (0, [])
+    assert (moved.targets, bodies(broker, "work2")) == ({"work2": 1}, ["1"])
     assert moved.left == {
-        "queue 'work' no longer exists; declare it again, or move the message": 2,
+        "queue 'work' no longer exists, and the default exchange has no queue for the routing "
+        "key 'work'": 1,
         "the message was never dead-lettered, so its origin is unknown": 1,
     }
 

@@ -197,9 +197,9 @@ def test_requeue_returns_dead_letters_to_their_queues(cli, app):
     app.dead_letter("second", "c")
     plan = cli("requeue", "dead", "--dry-run", status=1)
     assert plan == ["3 to be requeued: 2 to first, 1 to second"]
-    assert cli("requeue", "dead", "--from=second") == ["1 requeued: 1 to second"]
+    assert cli("requeue", "dead", "--from=second") == ["1 requeued"]
     assert cli.errors.startswith("requeueing 1 to second\n")
-    assert cli("requeue", "dead", status=1) == ["2 requeued: 2 to first"]
+    assert cli("requeue", "dead", status=1) == ["2 requeued"]
     assert "1 not requeued: the message was never dead-lettered" in cli.errors
     [found] = app.drain("second")
     assert found.headers == {"x-requeued-from": "dead", "x-requeue-count": 1}
@@ -238,7 +238,7 @@ def test_a_workers_dead_letter_can_be_inspected_and_requeued(cli, app):
         shown = "\n".join(cli("peek", "jobs.dead", "--full"))
         assert "card declined" in shown
         assert "origin: jobs" in shown
-        assert cli("requeue", "jobs.dead") == ["1 requeued: 1 to jobs"]
+        assert cli("requeue", "jobs.dead") == ["1 requeued"]
         wait_until(lambda: attempts == [{"id": 1}] * 2)
 
 

@@ -61,7 +61,7 @@ def test_changes_to_a_closed_directory_persist(run, directory):
     run("publish", "work", "first")
     run("publish", "work", "second")
     assert run("get", "work", "--raw") == ["second"]
-    assert run("requeue", "dead") == ["1 requeued: 1 to work"]
+    assert run("requeue", "dead") == ["1 requeued"]
     assert run("move", "work", "jobs") == ["1 moved"]
     assert "ready        2" in run("status")
     with Broker(data=directory) as broker:

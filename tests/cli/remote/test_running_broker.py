@@ -314,7 +314,7 @@ def test_requeue_returns_dead_lettered_messages(cli: Command) -> None:
     assert lines[1].split() == ["1", "dead", "1", "work", "1"]
     assert cli("requeue", "dead", "--from", "other") == ["0 requeued"]
     assert cli("requeue", "dead", "--dry-run") == ["2 to be requeued: 2 to work"]
-    assert cli("requeue", "dead", "--number", "1", "--from", "work") == ["1 requeued: 1 to work"]
+    assert cli("requeue", "dead", "--number", "1", "--from", "work") == ["1 requeued"]
     assert cli.errors == "requeueing 1 to work\n"
     cli("delete", "messages", "dead", "2", "9", status=1)
     assert cli.errors == "1 not deleted: the message is no longer in the queue, or is unacked\n"
