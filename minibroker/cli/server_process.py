@@ -24,6 +24,8 @@ POLL_INTERVAL = 0.005
 """Seconds between checks for the ready file."""
 STOP_TIMEOUT = 30.0
 """Seconds that the server gets to shut down before it is killed."""
+SCRIPT_TIMEOUT = 1.0
+"""Seconds that a script's `rabbitmq-server` gets to exit after the broker."""
 _CREATE_NEW_PROCESS_GROUP = 0x200
 
 
@@ -37,12 +39,15 @@ class ServerHost(ABC):
     def __init__(self) -> None:
         """Install the tools. The broker starts with `start`."""
         self._directory = Path(tempfile.mkdtemp(prefix="minibroker-"))
-        self._ready_file = self._directory / "ready.json"
+        self.ready_file = self._directory / "ready.json"
         self._log_file = self._directory / "broker.log"
         self.tools = self._directory / "bin"
         """The directory that contains `rabbitmqctl` and the other stand-ins."""
         self._cleanup = ExitStack()
         self._cleanup.callback(shutil.rmtree, self._directory, ignore_errors=True)
+        self.scripts: list[subprocess.Popen[bytes]] = []
+        """The processes that may be waiting for the broker's exit. `close` waits for them."""
+        self._cleanup.callback(self._end_scripts)
         try:
             install(self.tools, os.getpid())
         except BaseException:
@@ -82,13 +87,20 @@ class ServerHost(ABC):
         """Return the content of the ready file, or `None` while the broker accepts no clients."""
         # Windows denies access to the file while it is being renamed.
         with suppress(FileNotFoundError, PermissionError):
-            return dict(json.loads(self._ready_file.read_bytes()))
+            return dict(json.loads(self.ready_file.read_bytes()))
         return None
 
     def with_tools(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return a copy of `environment` in which the stand-ins are first on the `PATH`."""
         path = os.pathsep.join([str(self.tools), environment.get("PATH") or os.defpath])
         return {**environment, "PATH": path}
+
+    def _end_scripts(self) -> None:
+        for each in self.scripts:
+            with suppress(subprocess.TimeoutExpired):
+                each.wait(SCRIPT_TIMEOUT)
+            each.kill()
+            each.wait()
 
     def close(self) -> None:
         """Stop the broker, wait until it has exited, and remove the directory."""
@@ -108,6 +120,8 @@ class ServerProcess(ServerHost):
     after Ctrl+C. It exits on `close`, and at the latest when this process exits.
     """
 
+    is_started = False
+
     def start(
         self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
     ) -> None:
@@ -117,7 +131,7 @@ class ServerProcess(ServerHost):
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,
-            f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}",
+            f"--ready-file={self.ready_file}", f"--ctl-dir={self.tools}",
             f"--parent-pid={os.getpid()}",
         ]  # fmt: skip
         with self._log_file.open("ab") as log:
@@ -131,6 +145,7 @@ class ServerProcess(ServerHost):
                 creationflags=_CREATE_NEW_PROCESS_GROUP if os.name == "nt" else 0,
             )
         self._cleanup.callback(self._stop)
+        self.is_started = True
 
     def status(self) -> int | None:
         """Return the broker's exit status, or `None` while it is running."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 import pytest
 
 from minibroker.cli.run import init_script
-from minibroker.cli.run.container import Container, Mount, Script
-from minibroker.cli.run.container_files import ContainerFiles
+from minibroker.cli.run.container import Container, Script
 from minibroker.cli.run.init_script import InitScript, busy_processes
+from minibroker.cli.run.local_container import LocalContainer
 from minibroker.cli.run.option_values import parse_copy
+from minibroker.cli.server_process import ServerProcess
 from minibroker.server.settings import OptionError
 from minibroker.testing.processes.table import Process, session_processes
 
@@ -95,36 +95,11 @@ def test_a_late_variable_and_an_unknown_argument_cause_a_warning():
 
 
 @pytest.fixture
-def files(tmp_path):
-    mounts = [Mount(tmp_path, "/init.sh"), Mount(tmp_path, "/shop/a")]
-    return ContainerFiles(Path("/R"), Path("/T"), Container(mounts, host_names=["mq"]))
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ('cp "/etc/rabbitmq/a" /var/lib/rabbitmq', 'cp "/R/etc/rabbitmq/a" /R/var/lib/rabbitmq'),
-        ("${A:-/init.sh} -d @/init.sh", "${A:-/R/init.sh} -d @/R/init.sh"),
-        ("cd /shop; cat /shop/$a; add_vhost /shop", "cd /R/shop; cat /R/shop/$a; add_vhost /shop"),
-        ("http://mq:mq@mq:15672 -H mq", "http://mq:mq@localhost:15672 -H localhost"),
-        ('HOST="mq" -n rabbit@mq', 'HOST="localhost" -n rabbit@localhost'),
-        ("add_user mq mq; VHOST=mq --vhost mq http://mq-2", None),
-        ("/usr/sbin/rabbitmqctl stop", "/T/rabbitmqctl stop"),
-        ('./init.sh $A/init.sh "$A"/init.sh $(pwd)/init.sh /init.sh.in /etc/rabbitmq-2', None),
-    ],
-)
-def test_only_whole_container_paths_and_host_names_are_replaced(files, text, expected):
-    assert files.relocate(text) == files.relocate(expected or text) == (expected or text)
-
-
-def test_a_copy_into_a_linked_directory_leaves_the_project_unchanged(tmp_path):
-    (tmp_path / "etc/ssl").mkdir(parents=True)
-    (tmp_path / "etc/ssl/key").write_text("old")
-    (tmp_path / "key").write_text("new")
-    mount = parse_copy(f"{tmp_path}/key:/etc/rabbitmq/ssl/:ro")
-    files = ContainerFiles(tmp_path / "root", tmp_path, Container([mount]))
-    assert (files.populate(tmp_path / "etc") / "ssl/key").read_text() == "new"
-    assert (tmp_path / "etc/ssl/key").read_text() == "old"
+def files():
+    with ServerProcess() as server:
+        container = LocalContainer(Container(), server, server.tools / "view.json", print)
+        container.populate()
+        yield container
 
 
 @pytest.mark.parametrize("copy", [".", ".:relative", ".:/", ".:/a/../../b", "absent:/a"])

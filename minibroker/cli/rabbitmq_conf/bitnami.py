@@ -9,7 +9,7 @@ Source: the documentation and the start-up scripts of bitnami/rabbitmq 4.0.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,7 +17,6 @@ from ...common.userfiles import read_text
 from ...model.users import GUEST
 from ...server.settings import OptionError, parse_name
 from ..accounts import DefaultUser
-from .directory import Directory
 from .syntax import Entry
 
 PREFIX = "RABBITMQ_"
@@ -66,9 +65,9 @@ def _variables(environment: Mapping[str, str]) -> dict[str, str]:
 class BitnamiVariables:
     """The image's variables. Every method raises `OptionError` for an invalid value."""
 
-    def __init__(self, environment: Mapping[str, str], directory: Directory | None) -> None:
+    def __init__(self, environment: Mapping[str, str], find_file: Callable[[str], Path]) -> None:
         self._variables = _variables(environment)
-        self._directory = directory
+        self._find_file = find_file
 
     def get(self, name: str, default: str = "") -> Entry:
         """Return a variable's value, which may be under its alias or in the file `NAME_FILE`."""
@@ -80,9 +79,8 @@ class BitnamiVariables:
         return Entry(default, f"the default of {PREFIX}{name}")
 
     def _read(self, path: str) -> str:
-        directory = self._directory
         try:
-            return read_text(directory.use(directory.locate(path)) if directory else Path(path))
+            return read_text(self._find_file(path))
         except ValueError as error:
             raise OptionError(f"{path}: {error}") from None
 

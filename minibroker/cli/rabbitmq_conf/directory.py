@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -15,7 +15,9 @@ STANDARD_NAMES = {"rabbitmq.conf", "rabbitmq.config", "advanced.config", "conf.d
 class Directory:
     """The configuration directory: `path` itself, or the parent if `path` is a single file."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, local_path: Callable[[str], str] = str) -> None:
+        """Pass `local_path` if a private directory replaces the container's file system."""
+        self._local_path = local_path
         self.is_complete = path.is_dir()
         """Whether the whole directory was given, so that all its files are configuration."""
         self.path = path if self.is_complete else path.parent
@@ -29,9 +31,9 @@ class Directory:
         A missing `/a/b/c.json` is searched for as `a/b/c.json`, `b/c.json` and `c.json` in this
         directory. For a path in `/etc/rabbitmq`, the part below that directory is tried first.
         """
-        parts = PurePosixPath(name).parts[1:]
-        if not name.startswith("/") or ".." in parts or os.path.lexists(name):
-            return Path(name)
+        parts, local = PurePosixPath(name).parts[1:], self._local_path(name)
+        if not name.startswith("/") or ".." in parts or os.path.lexists(local):
+            return Path(local)
         suffixes = [parts[-length:] for length in range(MAX_SUFFIX_PARTS, 0, -1)]
         if parts[:2] == ("etc", "rabbitmq"):
             suffixes.insert(0, parts[2:])
@@ -39,7 +41,7 @@ class Directory:
             if os.path.lexists(found := self.path.joinpath(*suffix)):
                 self.notes.append(f"{name} does not exist, so {found} is used")
                 return found
-        return Path(name)
+        return Path(local)
 
     def use(self, path: Path) -> Path:
         """Record that a file or directory is used, and return it."""

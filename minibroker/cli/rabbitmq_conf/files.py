@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from itertools import filterfalse
 from pathlib import Path
@@ -35,6 +35,8 @@ ERLANG_ARGUMENTS = (
 FILE_VARIABLES = ("RABBITMQ_CONFIG_FILE", "RABBITMQ_CONFIG_FILES", "RABBITMQ_ADVANCED_CONFIG_FILE")
 BITNAMI_ADDITIONS = "custom.conf"
 """The file whose keys Bitnami's image adds to those from its variables."""
+CONTAINER_VARIABLE = "_MINIBROKER_CONTAINER"
+"""As in `container_view`, which a broker without a set-up does not import."""
 _PATH_KEY = re.compile(r"(load_definitions|local\.path|certfile|keyfile)$")
 _ASSIGNMENT = re.compile(
     r"""^[ \t]*+(?:export[ \t]++)?(?:RABBITMQ_)?(\w++)=
@@ -69,22 +71,38 @@ def read_sources(
         OSError: A file cannot be read.
         OptionError: A file is invalid, or restricts access in a form that MiniBroker cannot read.
     """
-    sources = Sources(directory=None if path is None else Directory(Path(path)))
+    original: Callable[[str], str] = str
+    local_path: Callable[[str], str] = str
+    if CONTAINER_VARIABLE in environment:
+        from ..rabbitmqadmin.container_view import ContainerView  # noqa: PLC0415 -- optional
+
+        view = ContainerView.current(environment)
+        original, local_path = view.original, view.local_path
+        others = {key: it for key, it in view.variables.items() if not key.startswith("RABBITMQ_")}
+        environment = {key: original(it) for key, it in {**others, **environment}.items()}
+    directory = None if path is None else Directory(Path(path), local_path)
+    sources = Sources(directory=directory)
+
+    def locate(name: str) -> Path:
+        return directory.locate(name) if directory else Path(local_path(name))
+
+    def find_file(name: str) -> Path:
+        return directory.use(locate(name)) if directory else locate(name)
+
     if bitnami.is_evident(environment) if is_bitnami is None else is_bitnami:
-        sources.bitnami = BitnamiVariables(environment, sources.directory)
+        sources.bitnami = BitnamiVariables(environment, find_file)
         sources.entries = sources.bitnami.entries()
     if path is not None:
         _read_files(sources, Path(path), environment)
     variables = {**sources.variables, **{key: each for key, each in environment.items() if each}}
-    sources.plugins = _plugins(sources.directory, variables)
+    sources.plugins = _plugins(directory, variables, local_path)
     for name in ERLANG_ARGUMENTS:
         settings, flags = erlang.read_arguments(variables.get(name, ""), name)
         _overlay(sources, settings, name, flags)
     if sources.directory is None:
         unread = [name for name in FILE_VARIABLES if name in variables]
         sources.notes += [f"{name} has no effect without --config DIRECTORY" for name in unread]
-    else:
-        _locate_paths(sources.entries, sources.directory)
+    _resolve_values(sources.entries, original, locate)
     _override_default_user(sources, variables, environment)
     if sources.bitnami is not None:
         _apply_bitnami(sources, sources.bitnami)
@@ -194,10 +212,14 @@ def _overlay(
         sources.notes.append(f"{source}: not supported and without effect: {', '.join(names)}")
 
 
-def _locate_paths(entries: Mapping[str, Entry], directory: Directory) -> None:
+def _resolve_values(
+    entries: Mapping[str, Entry], original: Callable[[str], str], locate: Callable[[str], Path]
+) -> None:
+    """Locate the values that are paths, and restore the others as a set-up script wrote them."""
     for key, entry in entries.items():
+        entry.value = original(entry.value)
         if _PATH_KEY.search(key) and entry.value.startswith("/"):
-            found = directory.locate(entry.value)
+            found = locate(entry.value)
             entry.value = entry.value if found == Path(entry.value) else str(found)
 
 
@@ -238,13 +260,16 @@ def _additional(directory: Directory, variables: Mapping[str, str]) -> list[Path
     return sorted(map(Path, glob.glob(str(path))))  # noqa: PTH207 -- the pattern is absolute
 
 
-def _plugins(directory: Directory | None, variables: Mapping[str, str]) -> Entry | None:
+def _plugins(
+    directory: Directory | None, variables: Mapping[str, str], local_path: Callable[[str], str]
+) -> Entry | None:
     location = "RABBITMQ_ENABLED_PLUGINS"
     text = variables.get(location)
     if text is None:
         name = variables.get("RABBITMQ_ENABLED_PLUGINS_FILE", "")
         if directory is not None:
             name = str(directory.use(_file(directory, name, "enabled_plugins")))
+        name = local_path(name)
         if not os.path.lexists(name) or (directory and directory.skips(Path(name))):
             return None
         location, text = name, _read(Path(name))

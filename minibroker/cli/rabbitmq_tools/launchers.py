@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -42,22 +43,41 @@ def install(directory: Path, parent_pid: int | None = None, *, ctl_dir: Path | N
     """
     directory = directory.absolute()
     directory.mkdir(parents=True, exist_ok=True)
-    search_path = [str(Path(each).absolute()) for each in sys.path]
     nodes = str((ctl_dir or directory).absolute())
-    script = directory / SCRIPT
-    script.write_text(
-        "import sys\n"
-        f"sys.path[:] = {search_path!a}\n"
-        f"from {__package__}.main import main\n"
-        f"sys.exit(main(sys.argv[1], sys.argv[2:], {nodes!a}, {parent_pid}))\n",
-        encoding="ascii",
-    )
+    _write_script(directory / SCRIPT, "main", f"sys.argv[1], sys.argv[2:], {nodes!a}, {parent_pid}")
     for tool in TOOLS:
         if sys.platform == "win32":  # pragma: no cover -- Windows
             python, options = sys.executable.replace("%", "%%"), " ".join(PYTHON_OPTIONS)
             line = f'@"{python}" {options} "%~dp0{SCRIPT}" {tool} %*\n'
             (directory / f"{tool}.bat").write_text(line, encoding="oem")
         else:
-            command = shlex.join(tool_command(directory, tool))
-            (directory / tool).write_bytes(os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
-            (directory / tool).chmod(0o755)
+            _write_launcher(directory / tool, tool_command(directory, tool))
+
+
+def install_wrappers(directory: Path) -> list[str]:
+    """Write the wrappers of `network_tools` into a new directory, and return their names."""
+    directory.mkdir()
+    script = directory / "minibroker-wrappers.py"
+    _write_script(script, "network_tools", "sys.argv[1], sys.argv[2], sys.argv[3:]")
+    programs = {name: shutil.which(name) or "" for name in ("curl", "wget", "nc")}
+    names = [name for name in programs if (programs[name] or name == "nc") and os.name != "nt"]
+    for name in names:
+        command = [sys.executable, *PYTHON_OPTIONS, str(script), name, programs[name]]
+        _write_launcher(directory / name, command)
+    return names
+
+
+def _write_script(script: Path, module: str, arguments: str) -> None:
+    search_path = [str(Path(each).absolute()) for each in sys.path]
+    script.write_text(
+        "import sys\n"
+        f"sys.path[:] = {search_path!a}\n"
+        f"from {__package__}.{module} import main\n"
+        f"sys.exit(main({arguments}))\n",
+        encoding="ascii",
+    )
+
+
+def _write_launcher(file: Path, command: list[str]) -> None:
+    file.write_bytes(os.fsencode(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n'))
+    file.chmod(0o755)

@@ -27,6 +27,7 @@ class LocalNode(LocalBroker):
     """
 
     def __init__(self, node: NodeClient, is_required: bool = False) -> None:
+        super().__init__()
         self._node = node
         self._is_required = is_required
 
@@ -63,7 +64,9 @@ class LocalNode(LocalBroker):
 
     def find_file(self, path: str) -> str:
         """Return the local path for a path in RabbitMQ's container, or the path unchanged."""
+        local = super().find_file(path)
         with suppress(Failure):
-            if path.startswith("/") and not os.access(path, os.R_OK):
-                return str(self._node.perform("find_file", path=path))
-        return path
+            if path.startswith("/") and not os.access(local, os.R_OK):
+                found = str(self._node.perform("find_file", path=path))
+                return local if found == path else found
+        return local

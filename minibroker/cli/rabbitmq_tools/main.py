@@ -9,6 +9,7 @@ from io import TextIOWrapper
 
 from ...common.advice import did_you_mean
 from ...errors import LogError
+from ..rabbitmqadmin.container_view import ContainerView
 from ..rabbitmqadmin.main import main as rabbitmqadmin
 from ..remote.api import RequestRejected, Unreachable
 from ..terminal import escaping_output
@@ -45,7 +46,7 @@ def main(tool: str, arguments: Sequence[str], ctl_dir: str, parent_pid: int | No
             node = NodeClient(NodeDirectory(ctl_dir), DEFAULT_TIMEOUT)
             return rabbitmqadmin(arguments, LocalNode(node, is_required=parent_pid is not None))
         with escaping_output():
-            _run(tool, parse(arguments), ctl_dir)
+            _run(tool, parse([*map(ContainerView.current().original, arguments)]), ctl_dir)
         sys.stdout.flush()
     except BrokenPipeError:  # as in `rabbitmqctl list_queues | grep -q name`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from ...server.node_name import node_name
 from ...storage.segments.ownership import adopt_folder
+from ..rabbitmqadmin.container_view import BROKER_FILE, ContainerView
 
 
 class PreviousRun(TypedDict):
@@ -45,10 +46,13 @@ class NodeDirectory:
     """
 
     def __init__(self, ctl_dir: str, name: str | None = None) -> None:
-        self.name = node_name(name)
+        view = ContainerView.read(ctl_dir and Path(ctl_dir, BROKER_FILE))
+        configured = view.variables.get("RABBITMQ_NODENAME", "")
+        self.name = node_name(name or os.environ.get("RABBITMQ_NODENAME") or configured)
         prefix, _, host = self.name.partition("@")
         full_host = socket.gethostname()
         is_local = host in {"localhost", "127.0.0.1", full_host, full_host.partition(".")[0]}
+        is_local |= host.lower() in view.host_names or host == configured.partition("@")[2]
         folder = quote(prefix if is_local else self.name, "@")
         self.path = Path(ctl_dir).absolute() / f"node-{folder}"
         self.config = self.path / "etc"

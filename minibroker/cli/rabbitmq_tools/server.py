@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import make_parser
+from ..rabbitmqadmin.container_view import BROKER_FILE, VARIABLE, ContainerView
 from ..rabbitmqadmin.notices import warn
 from ..terminal import escaping_output
 from .client import NodeClient
@@ -39,7 +40,8 @@ def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | N
     for argument in filter(SETTINGS_FLAG.match, unknown):
         raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
     if unknown:  # RabbitMQ passes them to Erlang, which ignores most
-        warn(f"these arguments have no effect: {' '.join(unknown)}")
+        flags = [each.partition("=")[0] for each in unknown if each.startswith(("-", "+"))]
+        warn(f"these arguments have no effect: {' '.join(flags) or 'all'}")  # values may be secret
     is_detached = any(each.endswith("-detached") for each in arguments)
     node = NodeClient(directory, None)
     if StartRequest(directory.path.parent).send():
@@ -55,8 +57,10 @@ def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | N
 
 
 def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
-    variables = directory.options_of_variables()
     if previous := _previous_run(directory, parent_pid):
+        _enter_container(directory.path.parent / BROKER_FILE)
+    variables = directory.options_of_variables()
+    if previous:
         os.chdir(previous["directory"])
         given = previous["given"] | dict(variables.items() - previous["variables"].items())
     else:
@@ -67,6 +71,17 @@ def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
     vars(options).update(given)
     with escaping_output():
         return int(options.run(options, previous))
+
+
+def _enter_container(view_file: Path) -> None:
+    """Give a restarted broker its container's variables, which the caller may not have."""
+    view = ContainerView.read(view_file)
+    if view.root and os.environ.get(VARIABLE) != str(view_file):
+        os.environ[VARIABLE] = str(view_file)
+        for name, value in view.variables.items():
+            if name.startswith("RABBITMQ_"):
+                is_path = name.endswith(("_FILE", "_DIR", "_BASE"))
+                os.environ[name] = view.local_path(value) if is_path else value
 
 
 def _move_stopped_state(directory: NodeDirectory, data: Path) -> None:

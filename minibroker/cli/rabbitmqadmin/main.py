@@ -71,7 +71,7 @@ class _Call:
         self._given: dict[str, str] = {}
 
     def run(self, arguments: list[str], local: LocalBroker) -> None:
-        command = self._parse(arguments)
+        command = self._parse([local.view.original(each) for each in arguments])
         if "version" in self._given:
             print(f"rabbitmqadmin {__version__} (MiniBroker)")
         elif "bash_completion" in self._given:
@@ -80,7 +80,7 @@ class _Call:
         elif command is None or "help" in self._given:
             print(_help())
         else:
-            settings = complete(self._given)
+            settings = complete(self._given, local.view)
             check_format(settings)
             if self.is_version2:
                 _reject_version1_options(self._given)

@@ -12,10 +12,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ...common.userfiles import read_limited
-from ..remote.http_api import HttpApi, NotFound, RequestRejected, api_path
+from ..remote.http_api import HttpApi, NotFound, RequestRejected, Unreachable, api_path
+from .container_view import LOCAL_HOSTS, ContainerView
 from .settings import UsageError, number
 
-LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 DEFAULT_PORT = 15672
 DEFAULT_TIMEOUT = 120
 MAX_FILE_SIZE = 256 << 20
@@ -23,6 +23,9 @@ MAX_FILE_SIZE = 256 << 20
 
 class LocalBroker:
     """The broker on this machine, as the variables of `minibroker run` describe it."""
+
+    def __init__(self) -> None:
+        self.view = ContainerView.current()
 
     def address(self, scheme: str) -> tuple[str, int] | None:
         """Return the host and port of the "http" or "https" listener, if they are known."""
@@ -33,7 +36,7 @@ class LocalBroker:
 
     def find_file(self, path: str) -> str:
         """Return the local path for a path in RabbitMQ's container, or the path unchanged."""
-        return path
+        return self.view.local_path(path)
 
     def original_tool(self, has_port: bool) -> str | None:
         """Return the path of an installed `rabbitmqadmin` that would reach the intended broker."""
@@ -42,9 +45,9 @@ class LocalBroker:
     def read(self, path: str) -> bytes:
         """Read a file, or standard input for "-". Raises `OSError` or `ValueError`."""
         if path == "-":
-            return read_limited(sys.stdin.buffer, MAX_FILE_SIZE)
+            return self.view.original_bytes(read_limited(sys.stdin.buffer, MAX_FILE_SIZE))
         with Path(self.find_file(path)).open("rb") as file:
-            return read_limited(file, MAX_FILE_SIZE)
+            return self.view.original_bytes(read_limited(file, MAX_FILE_SIZE))
 
 
 class Session(HttpApi):
@@ -67,14 +70,20 @@ class Session(HttpApi):
             print(text)
 
     def _server(self) -> tuple[str, int]:
-        if "port" not in self.settings and self.host in LOCAL_HOSTS:
+        view = self.local.view
+        is_service = self.host.lower() in view.host_names
+        if "port" not in self.settings and (is_service or self.host in LOCAL_HOSTS):
             found = self.local.address("https" if self._tls else "http")
             if found is not None:
-                return self.host if self._tls else found[0], found[1]  # certificates name the host
+                name = "localhost" if is_service else self.host  # certificates name the host
+                return name if self._tls else found[0], found[1]
         port = number(self.settings, "port", DEFAULT_PORT)
         if port > 65535:
             raise UsageError(f"{port} is not a port number")
-        return self.host, port
+        try:
+            return view.address(self.host, port)
+        except ConnectionRefusedError as error:
+            raise Unreachable(str(error)) from None
 
     def _open(self, host: str, port: int, timeout: float | None) -> HTTPConnection:
         if self._tls is None:

@@ -11,6 +11,7 @@ from collections.abc import Container, Mapping
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from .container_view import ContainerView
 from .notices import warn
 
 WITH_VALUE = {
@@ -104,26 +105,31 @@ def from_environment() -> dict[str, str]:
     return {name: os.environ[key] for key, name in VARIABLES.items() if os.environ.get(key)}
 
 
-def complete(given: Mapping[str, str]) -> dict[str, str]:
+def complete(given: Mapping[str, str], view: ContainerView) -> dict[str, str]:
     """Return the options from all sources. A flag is present only if it is set."""
     chosen = {**_expand_uri(from_environment()), **_expand_uri(given)}
+    if "config" in chosen:
+        chosen["config"] = view.local_path(view.original(chosen["config"]))
     settings = {**_expand_uri(_read_file(chosen)), **chosen}
     if settings.get("verbose", "").lower() == "false":
         settings["quiet"] = "true"
     return {
-        name: value
+        name: view.original(value)
         for name, value in settings.items()
         if name not in FLAGS or value.lower() not in {"", "0", "false"}
     }
 
 
 def _expand_uri(settings: Mapping[str, str]) -> dict[str, str]:
-    uri = urlsplit(settings.get("base_uri", ""))
+    try:
+        uri = urlsplit(settings.get("base_uri", ""))
+        parts = {name: getattr(uri, name) for name in ("hostname", "port", "username", "password")}
+    except ValueError:  # its message may quote a part of the password
+        raise UsageError("--base-uri is invalid; percent-encode special characters") from None
     if "base_uri" in settings and not uri.hostname:
         raise UsageError("--base-uri must be a URL such as http://localhost:15672")
     if uri.path.strip("/") not in {"", "api"}:
         warn("the path in --base-uri is ignored; use --vhost or --path-prefix")
-    parts = {name: getattr(uri, name) for name in ("hostname", "port", "username", "password")}
     parts["ssl"] = uri.scheme == "https"
     return {**settings, **{name: unquote(str(part)) for name, part in parts.items() if part}}
 

@@ -89,6 +89,7 @@ def parse(words: list[str]) -> Callable[[Session], None]:
         return partial(_list, name, words[2:])
     if name in SYNTAX:
         return partial(_change, name, _fields(name, words[2:]))
+    name = re.sub(r"=.*", "=...", name, flags=re.DOTALL)  # the value may be a password
     raise UsageError(f"Command '{name}' is not supported by MiniBroker's rabbitmqadmin")
 
 
@@ -141,7 +142,7 @@ def _get(fields: dict[str, Any], session: Session) -> None:
         return
     if fields["count"] != 1:
         raise UsageError("Cannot get multiple messages using payload_file")
-    path = Path(fields["payload_file"])
+    path = Path(session.local.view.local_path(fields["payload_file"]))
     if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
         raise UsageError(f"{path} cannot be written")  # checked before the message is removed
     messages = operations.get(session, fields)

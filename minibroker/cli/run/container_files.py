@@ -1,128 +1,186 @@
-"""A private directory that takes the place of a container's file system for set-up scripts.
+"""A private directory that takes the place of a container's file system.
 
-Mounts would require Linux and privileges. Instead, scripts and configuration files are copied, with
-the container's paths replaced in their text. That also keeps a script away from the directories
-and tools of a RabbitMQ that is installed on the machine.
+Real mounts would require Linux and privileges. Instead, the files are copied, so that a script
+cannot change the originals. The parts of a large directory that do not fit into a budget, such as
+`node_modules`, are links until a script names a path in them.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
-from ...server.settings import OptionError
-from ..rabbitmq_tools.launchers import TOOLS
-from ..rabbitmq_tools.nodes import NodeDirectory
-from .container import Container
+from .container import Mount
 
 CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
-SECRETS = "/run/secrets"
-ENTRYPOINT = "docker-entrypoint.sh"
-"""The entry script of RabbitMQ's image, to which many scripts hand over."""
-_TOOL_FOLDERS = r"/(?:usr|usr/local|(?:opt|usr/lib)/rabbitmq)/s?bin/"
-_PATH_START, _PATH_END = r"""(?<![\w./~})])(?<![\w})]["'])""", r"(?![\w.-])"
-_HOST_SETTING = r"(?i:(?<!v)(?<!virtual_)host(?:name)?)(?:=|:-)"
-_BEFORE_HOST = rf"""://|@|(?:{_HOST_SETTING}|--host(?:name)? | -H |nc -\w+ )["']?"""
-_AFTER_HOST = r"(?![\w.@-]|:[^\s/@]*@)"
-"""The contexts of a host name. The usual name, `rabbitmq`, is also a usual user name."""
-_HAS_PATHS = re.compile(r".*\.(sh|bash|conf|config)(\.\w+)?")
-_MAY_CHANGE = re.compile(rf"{_HAS_PATHS.pattern}|.*\.json|enabled_plugins|conf\.d")
+BITNAMI_CONFIGS = "/opt/bitnami/rabbitmq/etc/rabbitmq", "/bitnami/rabbitmq/conf"
+"""The directories that are the same as `CONFIG`."""
+STANDARD_PATHS = CONFIG, DATA, LOGS, "/opt/bitnami/rabbitmq", "/bitnami/rabbitmq"
+BUDGET, FILE_COST = 64 << 20, 64 << 10
+"""The bytes that are copied for a directory, and the bytes that each entry counts in addition."""
+_SCRIPT = re.compile(r".*\.(sh|bash)(\.\w+)?")
+_SETTINGS = re.compile(
+    rf"{_SCRIPT.pattern}|.*\.(conf|config)(\.\w+)?|.*\.json|enabled_plugins|conf\.d"
+)
 
 
 class ContainerFiles:
-    """Maps RabbitMQ's directories and the targets of `--copy` to paths below `root`.
+    """The files below `root`. Every method raises `OSError`."""
 
-    Every method raises `OptionError` or `OSError`.
-    """
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self._new_scripts: list[Path] = []
+        self._sources: dict[Path, tuple[Path, int]] = {}
+        """The source of each copy, with its modification time."""
 
-    def __init__(self, root: Path, tools: Path, container: Container) -> None:
-        self._root, self._tools = root, tools
-        self._copies = {each.target: each.source for each in container.mounts}
-        host = "|".join(map(re.escape, container.host_names))
-        paths = "|".join(map(re.escape, [*self._copies, CONFIG, DATA, LOGS]))
-        # A script may build a copied file's path from its directory. A bare name may be a vhost.
-        for folder in {each for path in self._copies for each in PurePosixPath(path).parents}:
-            if str(folder) == SECRETS or not os.path.lexists(folder):
-                paths += "|{0}(?=/)|(?<=cd ){0}".format(re.escape(str(folder)))
-        self._host = host and rf"({_BEFORE_HOST})(?:{host}){_AFTER_HOST}"
-        names = "|".join(map(re.escape, [*TOOLS, ENTRYPOINT]))
-        self._path = re.compile(rf"{_PATH_START}(?:{paths}|{_TOOL_FOLDERS}({names})){_PATH_END}")
+    def local(self, path: str) -> Path:
+        """Return the local path for an absolute path in the container."""
+        return self.root / os.path.normpath(path).lstrip("/\\")
 
-    def relocate(self, text: str) -> str:
-        """Replace the container's paths and host name in a script, configuration or variable."""
-
-        def local(match: re.Match[str]) -> str:
-            if shlex.quote(root := self._root.as_posix()) != root:
-                raise OptionError(f"a shell would split {root}; set TMPDIR to a simpler path")
-            return (self._tools / match[1]).as_posix() if match[1] else root + match[0]
-
-        if self._host:
-            text = re.sub(self._host, r"\1localhost", text)
-        return self._path.sub(local, text)
-
-    def populate(self, config: Path | None) -> Path:
-        """Create the files, given RabbitMQ's configuration, and return the new `--config`."""
+    def populate(self, mounts: Iterable[Mount], config: Path | None) -> None:
+        """Create the standard directories, the files of `--config`, and the mounts."""
         for each in (CONFIG, f"{DATA}/mnesia", LOGS):
-            self._local(each).mkdir(parents=True)
-        self._local(f"{LOGS}/{NodeDirectory('').name}.log").touch()  # for a final `tail -f`
-        (self._tools / ENTRYPOINT).write_bytes(b'#!/bin/sh\nexec "$@"\n')
-        (self._tools / ENTRYPOINT).chmod(0o755)
+            self.local(each).mkdir(parents=True)
         if config is not None:
-            self._mirror(config if config.is_dir() else config.parent, self._local(CONFIG))
-        for target, source in sorted(self._copies.items()):  # directories before their files
-            self._copy(source, self._local(target))
-        return self._local(CONFIG) / ("" if config is None or config.is_dir() else config.name)
+            self._mirror(config if config.is_dir() else config.parent, self.local(CONFIG), 0)
+        sources = {each.target: each.source for each in mounts}
+        for target in sorted(sources):  # directories before their files
+            self._mount(sources[target], self.local(target))
+        for folder in map(self.local, BITNAMI_CONFIGS if os.name != "nt" else ()):
+            self.make_folder(folder)
+            for entry in folder.iterdir():
+                _remove(self.local(CONFIG) / entry.name)
+                entry.rename(self.local(CONFIG) / entry.name)
+            folder.rmdir()
+            folder.symlink_to(self.local(CONFIG))
 
     def copy_script(self, script: Path) -> Path:
-        """Return a relocated copy of a script, which has the same files next to it."""
-        if script.is_relative_to(self._root):
-            return script
-        folder = Path(tempfile.mkdtemp(prefix="script-", dir=self._root))
-        self._mirror(script.parent, folder)
-        self._copy(script, folder / script.name, is_script=True)
+        """Return a copy of a local script, which has the same files next to it."""
+        folder = Path(tempfile.mkdtemp(prefix="script-", dir=self.root))
+        self._mirror(script.parent, folder, 0)
+        self._copy(script, folder / script.name)
         return folder / script.name
 
-    def _local(self, path: str) -> Path:
-        return self._root / path.lstrip("/")
+    def new_scripts(self) -> Iterator[Path]:
+        """Yield each copied script once, including those that are copied in the meantime."""
+        while self._new_scripts:
+            if (script := self._new_scripts.pop()).is_file() and not script.is_symlink():
+                yield script
 
-    def _mirror(self, source: Path, target: Path) -> None:
-        """Copy the scripts and settings in a directory, and link the rest, which may be large."""
-        for each in source.absolute().iterdir():
-            if os.name == "nt" or (_MAY_CHANGE.fullmatch(each.name) and os.access(each, os.R_OK)):
-                self._copy(each, target / each.name)
-            else:
-                (target / each.name).symlink_to(each)
+    def forget_scripts(self) -> None:
+        """Mark the copied scripts as needing no changes."""
+        self._new_scripts.clear()
 
-    def _copy(self, source: Path | bytes, target: Path, is_script: bool = False) -> None:
-        if isinstance(source, bytes):
-            content, source = source, self._root.with_name("content")
-            source.write_bytes(content)
-        self._make_folder(target if source.is_dir() else target.parent)
-        if source.is_dir():
-            for each in source.iterdir():
-                self._copy(each, target / each.name)
-            return
-        target.unlink(missing_ok=True)
-        shutil.copyfile(source, target)
-        with target.open("rb") as file:
-            start = file.read(1024)
-        is_text = is_script or start.startswith(b"#!") or _HAS_PATHS.fullmatch(target.name)
-        if is_text and b"\0" not in start:
-            text = self.relocate(target.read_bytes().decode(errors="surrogateescape"))
-            target.write_bytes(text.encode(errors="surrogateescape"))
-        target.chmod(0o755)
+    def make_private(self, path: str) -> None:
+        """Replace the links on a container path with copies, because a script may write there."""
+        local = self.root
+        for part in PurePosixPath(os.path.normpath(path)).parts[1:]:
+            local /= part
+            if self._is_foreign(local) and (local.is_dir() or local.is_file()):
+                with suppress(PermissionError):
+                    self._mount(local.readlink(), local)
 
-    def _make_folder(self, folder: Path) -> None:
+    def make_folder(self, folder: Path) -> None:
         """Create a directory. Links on its path are replaced, as they lead to the user's files."""
-        if folder != self._root:
-            self._make_folder(folder.parent)
-        if folder.is_symlink():
-            source = folder.readlink()
-            folder.unlink()
+        if folder != self.root:
+            self.make_folder(folder.parent)
+        source = folder.readlink() if self._is_foreign(folder) else None
+        if source is not None or not folder.is_dir():
+            _remove(folder)
             folder.mkdir()
-            self._mirror(source, folder)
-        folder.mkdir(exist_ok=True)
+        if source is not None and source.is_dir():
+            self._mirror(source, folder, BUDGET)
+
+    def refresh(self) -> None:
+        """Copy the files again that have changed since they were copied, such as certificates."""
+        for target, (source, modified) in list(self._sources.items()):
+            with suppress(FileNotFoundError):
+                is_changed = source.stat().st_mtime_ns != modified
+                is_private = target.parent.resolve().is_relative_to(self.root)
+                if is_changed and is_private and not _is_script(source):
+                    self._copy(source, target)
+
+    def _is_foreign(self, path: Path) -> bool:
+        return path.is_symlink() and not Path(os.path.realpath(path)).is_relative_to(self.root)
+
+    def _mount(self, source: Path | bytes, target: Path) -> None:
+        if isinstance(source, bytes) or not source.is_dir():
+            self.make_folder(target.parent)
+            self._copy(source, target)
+            return
+        if target.is_symlink() and target.readlink() == source.absolute():
+            target.unlink()
+        self.make_folder(target)
+        self._mirror(source, target, BUDGET)
+
+    def _mirror(self, source: Path, target: Path, budget: int) -> None:
+        """Copy a directory's scripts and settings, and other entries while the budget lasts."""
+        for each in sorted(source.absolute().iterdir(), key=lambda it: (os.path.isdir(it), it)):  # noqa: PTH112 -- `Path` raises for a link without access
+            is_setting = _SETTINGS.fullmatch(each.name)
+            cost = _cost(each, BUDGET if is_setting else budget)
+            if self.root.is_relative_to(each) or (cost is None and os.name != "nt"):
+                _remove(target / each.name)
+                (target / each.name).symlink_to(each)
+            else:
+                budget -= 0 if is_setting else cost or 0
+                self._copy_tree(each, target / each.name)
+
+    def _copy_tree(self, source: Path, target: Path) -> None:
+        if not source.is_dir():
+            self._copy(source, target)
+            return
+        self.make_folder(target)
+        for each in source.iterdir():
+            self._copy_tree(each, target / each.name)
+
+    def _copy(self, source: Path | bytes, target: Path) -> None:
+        if isinstance(source, Path) and not source.is_file():  # a socket, or a broken link
+            _remove(target)
+            target.symlink_to(source.absolute())
+            return
+        incomplete = self.root / ".incomplete"
+        if isinstance(source, bytes):
+            incomplete.write_bytes(source)
+            self._sources.pop(target, None)
+        else:
+            self._sources[target] = source.absolute(), source.stat().st_mtime_ns
+            shutil.copyfile(source, incomplete)
+        incomplete.chmod(0o755)
+        _remove(target)
+        incomplete.rename(target)
+        if _is_script(target):
+            self._new_scripts.append(target)
+
+
+def _is_script(file: Path) -> bool:
+    with file.open("rb") as stream:
+        start = stream.read(1024)
+    return b"\0" not in start and bool(start.startswith(b"#!") or _SCRIPT.fullmatch(file.name))
+
+
+def _remove(path: Path) -> None:
+    if not path.is_symlink() and path.is_dir():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _cost(path: Path, limit: int) -> int | None:
+    """Return the cost of copying a file or directory, or `None` if it is too high or unreadable."""
+    total, pending = FILE_COST, [path]
+    try:
+        while pending and total <= limit:
+            if (each := pending.pop()).is_dir():
+                entries = list(each.iterdir())
+                total += FILE_COST * len(entries)
+                pending += entries
+            elif each.is_file():
+                total += each.stat().st_size if os.access(each, os.R_OK) else limit
+    except OSError:
+        return None
+    return total if total <= limit else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
@@ -22,6 +23,7 @@ from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
 from . import setup_options
 from .applications import show_output
+from .option_values import concealed
 from .reruns import CommandRunner
 from .run_broker import report, serve_options
 
@@ -101,10 +103,14 @@ def _conclude(
     return int(has_problems or not result.explored)
 
 
+def _without_password(option: str) -> str:
+    return re.sub(r"(?s)^(--user=[^:]*:).*", r"\1***", option)
+
+
 def _command_for(given: Mapping[str, Any], line: Sequence[str], case: str) -> str:
     """Return the command that explores one case."""
-    words = ["minibroker", "run", *serve_options(given), "--case", case]
-    words += setup_options.to_words(given)
+    words = ["minibroker", "run", *map(_without_password, serve_options(given)), "--case", case]
+    words += setup_options.to_words({**given, "init": [*map(concealed, given["init"])]})
     for name in ("reset", "explore_option"):
         values = given[name] if isinstance(given[name], list) else filter(None, [given[name]])
         words += (word for each in values for word in (f"--{name.replace('_', '-')}", each))

@@ -1,4 +1,4 @@
-"""Runs a set-up script for `minibroker run --init`, and detects when its work is done.
+"""Runs a set-up script of a container or of `--init`, and detects when its work is done.
 
 A container's script does not exit: it ends by running the server in the foreground, or with `wait`
 or `tail -f`, and often does its work in a background job. The script therefore gets a session of
@@ -9,22 +9,21 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from ...server.settings import OptionError
 from ...testing.processes.group import guarding
 from ...testing.processes.table import Process, session_processes
-from ..rabbitmq_tools.launchers import SCRIPT
+from ..rabbitmq_tools.launchers import SCRIPT, TOOLS
 from .container import Script
-from .container_files import ContainerFiles
+from .local_container import LocalContainer
 
 POLL_INTERVAL = 0.05
 STABLE_POLLS = 4
@@ -42,6 +41,7 @@ _SERVER = re.compile(rf"{re.escape(SCRIPT)} rabbitmq-server(?!.*-detached)")
 _WAITS_FOREVER = re.compile(
     r"(\S*/)?(tail .*(?<= )(-\w*[fF]|--follow)|sleep (inf|[0-9]{4}|[0-9]+[hd])|tee\b|cat$)"
 )
+_SHELL = re.compile(r"(\S*/)?(a|ba|da|k|z)?sh")
 _WAITS_FOR_CHILDREN = re.compile(r"(\S*/)?((a|ba|da|k|z)?sh|su|sudo|tini|dumb-init|make)( |$)")
 
 
@@ -61,13 +61,31 @@ class InitScript:
         OSError: The script cannot be read or copied.
     """
 
-    def __init__(self, given: Script, files: ContainerFiles) -> None:
-        self._name = given.name
-        script = given.command if isinstance(given.command, str) else shlex.join(given.command)
+    def __init__(self, script: Script, container: LocalContainer) -> None:
+        self._name, self.role, self.container = script.name, script.role, container
         self._cleanup = ExitStack()
         self._has_seen_broker = False
-        command = files.relocate(script)
-        is_file = os.name != "nt" and os.path.isfile(command)  # noqa: PTH113 -- as above
+        self.starts_server = script.role == "main"
+        """Whether the script calls `rabbitmq-server`, so that the broker must not start earlier."""
+        self.is_for_container = script.role != "init" or not isinstance(script.command, str)
+        self._directory: Path | None = None
+        self._command: str | list[str]
+        self._file: Path | None = None
+        """The script's file, if the command is one."""
+        if script.directory is not None or script.role != "init":
+            self._directory = container.folder(script.directory or "/")
+        if not isinstance(script.command, str):
+            self._command = self._relocated_words(script.command)
+        elif script.role == "init":
+            self._inspect(script.command)
+        else:
+            self._command = container.relocate(script.command)
+
+    def _inspect(self, script: str) -> None:
+        """Determine from a value of `--init` whether it is a file, and whether it is a server."""
+        container = self.container
+        self._command = command = container.relocate(script)
+        is_file = os.name != "nt" and os.path.isfile(command)  # noqa: PTH113 -- `Path` raises for a long command
         text = _text_of(command) if is_file else script
         # An entry script gets the image's CMD as its arguments, and ends by running them.
         arguments = ["rabbitmq-server"] if is_file and _RUNS_ARGUMENTS.search(text) else []
@@ -75,16 +93,50 @@ class InitScript:
         code = "\n".join([text, *map(_text_of, words)])
         is_passed_on = "rabbitmq-server" in words and _RUNS_ARGUMENTS.search(code)
         self.starts_server = bool(is_passed_on or _STARTS_SERVER.search(code))
-        """Whether the script calls `rabbitmq-server`, so that the broker must not start earlier."""
-        self.is_for_container = self.starts_server or files.relocate(text) != text
-        self._command: str | list[str] = command
-        self._directory: Path | None = None
+        self.is_for_container = self.starts_server or container.is_mentioned(text)
         if is_file:
             path = Path(command).absolute()
-            if self.is_for_container:
-                path = files.copy_script(path)
-                self._directory = path.parent
-            self._command = [*self._interpreter(path), str(path), *arguments]
+            is_private = path.is_relative_to(container.files.root)
+            self.is_for_container |= is_private
+            if self.is_for_container and not is_private:
+                path = container.files.copy_script(path)
+            if path.is_relative_to(container.files.root):
+                self._directory = self._directory or path.parent
+            self._file, self._command = path, [*self._interpreter(path), str(path), *arguments]
+
+    def _relocated_words(self, words: Sequence[str]) -> list[str]:
+        relocate, result = self.container.relocate, []
+        for index, word in enumerate(words):
+            earlier = [PurePosixPath(each).name for each in words[:index]]
+            is_code = any(map(_SHELL.fullmatch, earlier)) and re.fullmatch(r"-\w*c", earlier[-1])
+            if is_code or not earlier:
+                result.append(relocate(word))
+            else:
+                program = next((it for it in earlier if it in TOOLS), words[0])
+                result.append(self.container.relocate_argument(program, words[index - 1], word))
+        return result
+
+    def _final_command(self, environment: Mapping[str, str]) -> str | list[str]:
+        """Return the command. A file need not have the execute permission or a `#!` line."""
+        command, container = self._command, self.container
+        if self._file is not None:
+            container.relocate_script(self._file)
+        elif not isinstance(command, str):
+            directory, path = self._directory or Path.cwd(), environment["PATH"]
+            program = container.find_program(command[0], directory, path)
+            if program is None:
+                name = container.view.original(command[0])
+                raise OptionError(
+                    f"{self._name}: the program {name} does not exist on this machine"
+                )
+            container.relocate_script(program)
+            if _SHELL.fullmatch(command[0]) and command[1:] and not command[1].startswith("-"):
+                file = container.find_program(os.path.join(".", command[1]), directory, path)  # noqa: PTH118 -- `Path` drops the dot
+                if file is not None:
+                    self._interpreter(file)
+                    container.relocate_script(file)
+            command = [*self._interpreter(program), str(program), *command[1:]]
+        return command
 
     def _interpreter(self, path: Path) -> list[str]:
         """Return the interpreter of a file, which may lack the execute permission."""
@@ -101,15 +153,18 @@ class InitScript:
     @contextmanager
     def running(self, environment: Mapping[str, str], is_quiet: bool = False) -> Iterator[None]:
         """Start the script, and stop its processes when the context exits. Raises `OSError`."""
+        command = self._final_command(environment)
+        self.container.relocate_scripts()
         self._process = subprocess.Popen(
-            self._command,
-            shell=isinstance(self._command, str),
+            command,
+            shell=isinstance(command, str),
             cwd=self._directory,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL if is_quiet else 2,
             start_new_session=True,
         )
+        self.container.server.scripts.append(self._process)
         with self._cleanup:
             if sys.platform == "win32":  # pragma: no cover -- Windows
                 self._cleanup.callback(self._process.kill)

@@ -37,10 +37,21 @@ def parse_scripts(values: Sequence[str]) -> Iterator[Script]:
             raise OptionError(f"--init {each}: the directory has no *.sh file")
 
 
+def concealed(value: str) -> str:
+    """Return a value of `--init` for a suggested command line, shortened if it mentions a login."""
+    has_login = re.search(r"(?i)pass|user|secret|cookie|\s-\w*[pu]|://\S*@", value)
+    return _shortened(value) if has_login else value
+
+
 def _name(value: str, number: int | None) -> str:
-    """Name a command by its program, because its arguments may contain a password."""
-    if os.path.isfile(value) or re.fullmatch(r"[\w./-]+", value):  # noqa: PTH113 -- as above
+    if (short := _shortened(value)) == value:
         return f"--init {value}"
-    program = re.match(r"\s*([\w./-]+ )?", value)
-    position = "" if number is None else f" (number {number})"
-    return f"--init '{(program and program[1]) or ''}...'{position}"
+    return f"--init '{short}'" + ("" if number is None else f" (number {number})")
+
+
+def _shortened(value: str) -> str:
+    """Reduce a command to its program, because its arguments may contain a password."""
+    if os.path.isfile(value) or re.fullmatch(r"[\w./-]+", value):  # noqa: PTH113 -- as above
+        return value
+    program = re.match(r"[\w./-]+ ", value.lstrip())
+    return f"{program[0] if program else ''}..."

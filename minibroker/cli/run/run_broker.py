@@ -6,7 +6,7 @@ import os
 import re
 import sys
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...common.safe_text import safe_message
@@ -27,39 +27,52 @@ _SETUP_PROBLEM = re.compile("TLS handshake failed|has no effect|listener is off|
 class RunBroker:
     """Starts the broker when it is first needed. Methods raise `OptionError` or `StartupError`."""
 
-    def __init__(self, server: ServerHost, given: Mapping[str, Any], is_repeat: bool) -> None:
+    def __init__(
+        self,
+        server: ServerHost,
+        given: Mapping[str, Any],
+        is_repeat: bool,
+        is_serving: bool = False,
+    ) -> None:
         self._server, self.is_repeat = server, is_repeat
         """With `is_repeat`, an earlier run has shown the output of the start."""
+        self._is_serving = is_serving
+        """Whether the broker logs and treats occupied ports as `minibroker serve` does."""
+        self.report: Callable[[str], None] = report
+        self.before_start: Callable[[Mapping[str, str]], Mapping[str, str]] = dict
+        """Receives the environment of the first start, and returns the one to use."""
         self.given = dict(given)
         """The command-line options, which may change until the start."""
         self.inherited = dict(os.environ)
-        """The environment of the broker and the scripts, which may also change until then."""
-        self._config: ServeConfig | None = None
+        """The broker's environment, which may also change until then."""
+        self.config: ServeConfig | None = None
         self._startup_log = ""
         self._request = StartRequest(server.tools)
         self._request.expect()
 
     def ensure_running(self) -> None:
         """Start the broker, for the first time or after a script has stopped it."""
-        if self._config is None:
-            self._start(self.inherited)
+        if self.config is None:
+            self._start(self.before_start(self.inherited))
         self._server.ensure_running()
 
     def poll(self) -> bool:
         """Start the broker if `rabbitmq-server` has asked for it. Return whether it is ready."""
         if (environment := self._request.receive()) is not None:
-            self._start(environment)
+            self._start(self.before_start(environment))
         return self._server.ready() is not None
 
     def _start(self, environment: Mapping[str, str]) -> None:
         given, server = self.given, self._server
         config = collect(given, environment)
-        is_quiet = not (given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL"))
+        is_quiet = not (
+            self._is_serving or given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL")
+        )
         options = serve_options({**given, "log_level": "warning"} if is_quiet else given)
         server.start(options, environment, capture_log=is_quiet)
         ready = server.wait_until_ready()
-        self._config, self._startup_log = config, server.log()
-        if not self.is_repeat:
+        self.config, self._startup_log = config, server.log()
+        if not (self.is_repeat or self._is_serving):
             print(self._startup_log, end="", file=sys.stderr, flush=True)
             _check_http(config, ready)
         self._request.finish()
@@ -67,12 +80,12 @@ class RunBroker:
     def environment(self, base: Mapping[str, str]) -> dict[str, str]:
         """Return `base` with the tools on the `PATH`, and the addresses of a running broker."""
         ready = self._server.ready()
-        variables = broker_variables(self._config, ready) if self._config and ready else {}
+        variables = broker_variables(self.config, ready) if self.config and ready else {}
         return self._server.with_tools({**base, **variables})
 
     def report_problems(self) -> None:
         """Report a crash, or else each distinct warning about the set-up since the start."""
-        if self._config is None or self.is_repeat:
+        if self.config is None or self.is_repeat:
             return
         log = self._server.log()
         if status := self._server.status():  # `rabbitmqctl stop` exits with 0

@@ -59,7 +59,7 @@ class ServerThread(ServerHost):
         self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
     ) -> None:
         """Start the broker, without waiting for it. Raises `OptionError`."""
-        words = ["serve", *options, f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}"]
+        words = ["serve", *options, f"--ready-file={self.ready_file}", f"--ctl-dir={self.tools}"]
         given = vars(make_parser().parse_args(words))
         config = collect(given, environment)
         if config.data is not None:

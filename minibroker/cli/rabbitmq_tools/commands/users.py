@@ -9,6 +9,7 @@ from getpass import getpass
 from typing import Any
 
 from ....model.passwords import SALT_SIZE, hash_password
+from ...rabbitmqadmin.container_view import ContainerView
 from ...rabbitmqadmin.formats import compact_json
 from ..command import Command, Context, Requires, json_argument
 from ..errors import DATA_ERROR, NO_USER, SOFTWARE, UNAVAILABLE, Failure
@@ -33,7 +34,7 @@ def _password(context: Context, given: str | None) -> str:
         return getpass()
     context.out.banner("Password: ")
     if password := sys.stdin.readline(MAX_PASSWORD).strip():
-        return password
+        return ContainerView.current().original(password)
     raise Failure(DATA_ERROR, "Password is not provided via argument or stdin")
 
 
