@@ -18,7 +18,7 @@ from typing import Any
 
 from ..broker.broker import Broker
 from ..common.file_urls import directory_of
-from ..common.userfiles import expand_home, read_limited
+from ..common.userfiles import expand_home, read_limited, write_private
 from ..errors import MiniBrokerError
 from ..management.definitions import (
     Changes,
@@ -153,7 +153,7 @@ def _export(options: argparse.Namespace) -> None:
         print_json(found)
     else:
         text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
-        Path(expand_home(options.file)).write_text(text, encoding="utf-8")
+        write_private(expand_home(options.file), text.encode())
 
 
 def _import(options: argparse.Namespace) -> None:

@@ -11,6 +11,7 @@ import os
 import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from pathlib import Path
+from stat import S_ISREG
 from typing import IO, Any
 
 MAX_SETTINGS_SIZE = 16 << 20
@@ -75,6 +76,23 @@ def read_text(path: str | os.PathLike[str]) -> str:
     """
     with Path(expand_home(os.fspath(path))).open("rb") as file:
         return decode_text(read_limited(file, MAX_SETTINGS_SIZE))
+
+
+def write_private(path: str, data: bytes) -> None:
+    """Write a file that only its owner can read, even if the file exists.
+
+    A device, a pipe and the file behind standard output keep their permissions.
+
+    Raises:
+        OSError: The file cannot be written, or belongs to another user.
+    """
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0), 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        if S_ISREG(os.fstat(descriptor).st_mode):
+            if hasattr(os, "fchmod") and not os.path.sameopenfile(descriptor, 1):
+                os.fchmod(descriptor, 0o600)
+            file.truncate()
+        file.write(data)
 
 
 def parse_toml(text: str) -> dict[str, Any]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
+from ...common.userfiles import write_private
 from .formats import compact_json
 from .notices import post_definitions, put_setting
 from .session import Session
@@ -130,4 +130,4 @@ def export_definitions(session: Session, path: str, *vhost: str) -> None:
     if path == "-":
         print(text)
     else:
-        Path(path).write_bytes(text.encode())
+        write_private(session.local.view.local_path(path), text.encode())

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
+from ....common.userfiles import write_private
 from ...rabbitmqadmin.formats import compact_json
 from ...rabbitmqadmin.notices import post_definitions
 from ...remote.api import NotFound, RequestRejected
@@ -162,7 +162,7 @@ def _export_definitions(context: Context, path: str) -> None:
         return
     context.out.banner(f'Exporting definitions in JSON to a file at "{path}" ...')
     try:
-        Path(path).write_text(text, encoding="utf-8")
+        write_private(LocalNode(context.node).view.local_path(path), text.encode())
     except OSError as error:
         raise Failure(DATA_ERROR, f"{path} cannot be written: {error.strerror}") from None
 
