@@ -38,7 +38,7 @@ from .memory import MemoryLimit
 from .options import collect, unknown_variable_warnings
 from .ports import ports_of
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler
-from .run import setup_options
+from .setup import setup_options
 from .startup import prepare
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) 
 def _run(options: argparse.Namespace, previous: PreviousRun | None = None) -> int:
     """Serve. `rabbitmq-server` passes the previous run, whose ports and durable state continue."""
     if setup_options.is_requested(vars(options)):
-        from .run.serving import serve  # noqa: PLC0415 -- optional
+        from .setup.serving import serve  # noqa: PLC0415 -- optional
 
         return serve(vars(options))
     try:

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 import pytest
 
 from minibroker.cli import make_parser
+from minibroker.cli.container import Container, Mount, Script
 from minibroker.cli.rabbitmq_tools.main import main as tool
-from minibroker.cli.run.container import Container, Mount, Script
 from minibroker.cli.run.exploration import _command_for
-from minibroker.cli.run.option_values import parse_scripts
-from minibroker.cli.run.setup import running_broker
 from minibroker.cli.server_process import ServerProcess
+from minibroker.cli.setup.option_values import parse_scripts
+from minibroker.cli.setup.sequence import running_broker
 
 from ..support.servers.serve import environment
 from ..support.waiting import TIMEOUT, wait_until

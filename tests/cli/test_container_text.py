@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from minibroker.cli.container import Mount
 from minibroker.cli.options import collect
 from minibroker.cli.rabbitmq_tools.launchers import TOOLS
 from minibroker.cli.rabbitmq_tools.network_tools import local_arguments
 from minibroker.cli.rabbitmqadmin.container_view import VARIABLE, ContainerView
-from minibroker.cli.run import container_files
-from minibroker.cli.run.container import Mount
-from minibroker.cli.run.container_files import CONFIG, STANDARD_PATHS, ContainerFiles
-from minibroker.cli.run.relocation import Relocation
+from minibroker.cli.setup import container_files
+from minibroker.cli.setup.container_files import CONFIG, STANDARD_PATHS, ContainerFiles
+from minibroker.cli.setup.relocation import Relocation
 from minibroker.common.userfiles import write_private
 
 from .test_run import posix

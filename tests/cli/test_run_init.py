@@ -6,12 +6,12 @@ import os
 
 import pytest
 
-from minibroker.cli.run import init_script
-from minibroker.cli.run.container import Container, Script
-from minibroker.cli.run.init_script import InitScript, busy_processes
-from minibroker.cli.run.local_container import LocalContainer
-from minibroker.cli.run.option_values import parse_copy
+from minibroker.cli.container import Container, Script
 from minibroker.cli.server_process import ServerProcess
+from minibroker.cli.setup import init_script
+from minibroker.cli.setup.init_script import InitScript, busy_processes
+from minibroker.cli.setup.local_container import LocalContainer
+from minibroker.cli.setup.option_values import parse_copy
 from minibroker.server.settings import OptionError
 from minibroker.testing.processes.table import Process, session_processes
 

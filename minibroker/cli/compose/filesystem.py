@@ -6,7 +6,7 @@ import os
 import posixpath
 from pathlib import Path
 
-from ..run.container import Mount
+from ..container import Mount
 from .text_files import MAX_LENGTH
 
 CONFIG = "/etc/rabbitmq"

@@ -17,7 +17,7 @@ from ..listener_options import MAX_PORT
 from ..rabbitmq_tools.client import NodeClient
 from ..rabbitmq_tools.errors import Failure
 from ..rabbitmq_tools.nodes import NodeDirectory
-from .run_broker import report
+from ..setup.run_broker import report
 
 SHOWN_LINES = 200
 

@@ -21,11 +21,11 @@ from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
-from . import setup_options
+from ..setup import setup_options
+from ..setup.option_values import concealed
+from ..setup.run_broker import report, serve_options
 from .applications import show_output
-from .option_values import concealed
 from .reruns import CommandRunner
-from .run_broker import report, serve_options
 
 UPDATE_BASELINE = "--update-baseline"
 NO_TRAFFIC = "no --app published or received a message during the test"

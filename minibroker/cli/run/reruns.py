@@ -20,10 +20,10 @@ from ...testing.processes.addresses import subscriptions_of
 from ...testing.processes.group import Command, ProcessGroup, describe_exit
 from ...testing.processes.readiness import SHOWN_LINES, NotReady, with_output
 from ...testing.processes.supervised import ApplicationProcess
+from ..container import Container
+from ..setup.sequence import running_broker
 from .command import CannotRun, shell_status
-from .container import Container
 from .server_thread import ServerThread
-from .setup import running_broker
 
 POLL_INTERVAL = 0.05
 FAILURE_LINES = 25

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from ...server.settings import OptionError
+from ..container import Container, Script
 from ..options import collect, is_own_file
 from ..rabbitmqadmin.container_view import BROKER_FILE
 from ..server_process import ServerHost
-from .container import Container, Script
 from .container_files import CONFIG, DATA
 from .init_script import InitScript
 from .local_container import HOST_VARIABLES, LocalContainer

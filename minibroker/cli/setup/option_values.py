@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
 from ...server.settings import OptionError
-from .container import Mount, Script
+from ..container import Mount, Script
 
 
 def parse_copy(text: str) -> Mount:

@@ -21,8 +21,8 @@ from pathlib import Path, PurePosixPath
 from ...server.settings import OptionError
 from ...testing.processes.group import guarding
 from ...testing.processes.table import Process, session_processes
+from ..container import Script
 from ..rabbitmq_tools.launchers import SCRIPT, TOOLS
-from .container import Script
 from .local_container import LocalContainer
 
 POLL_INTERVAL = 0.05

@@ -12,7 +12,7 @@ from ...server.settings import OptionError
 from .. import compose
 
 if TYPE_CHECKING:
-    from .container import Container
+    from ..container import Container
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -64,7 +64,7 @@ def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
     Raises:
         OptionError: An option is invalid.
     """
-    from .container import Container  # noqa: PLC0415 -- a plain `serve` does not need it
+    from ..container import Container  # noqa: PLC0415 -- a plain `serve` does not need it
     from .option_values import parse_copy, parse_scripts  # noqa: PLC0415 -- as above
 
     options, container = dict(given), Container()

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
-from .container import Mount
+from ..container import Mount
 
 CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
 BITNAMI_CONFIGS = "/opt/bitnami/rabbitmq/etc/rabbitmq", "/bitnami/rabbitmq/conf"

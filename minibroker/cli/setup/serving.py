@@ -20,13 +20,13 @@ from ...server.protocols import AMQP, MANAGEMENT, PROTOCOLS
 from ...server.settings import OptionError
 from .. import logging_setup
 from ..config import ServeConfig
+from ..container import Container
 from ..options import PREFIX, collect
 from ..processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile
 from ..server_process import ServerProcess, StartupError
 from . import setup_options
-from .container import Container
 from .run_broker import RunBroker
-from .setup import Setup, own_config_file
+from .sequence import Setup, own_config_file
 
 POLL_INTERVAL = 0.1
 """Seconds between checks of the broker's process and ready file."""

@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from ...server.protocols import STANDARD_PORTS
+from ..container import Container, Mount
 from ..rabbitmq_tools.launchers import TOOLS, install_wrappers
 from ..rabbitmq_tools.nodes import NodeDirectory
 from ..rabbitmqadmin.container_view import VARIABLE, ContainerView
 from ..server_process import ServerHost
-from .container import Container, Mount
 from .container_files import LOGS, STANDARD_PATHS, ContainerFiles
 from .relocation import Relocation
 
