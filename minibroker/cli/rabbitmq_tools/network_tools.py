@@ -32,8 +32,8 @@ _RETRY_OPTION = re.compile(r"--retry-(connrefused|all-errors)")
 def main(name: str, program: str, arguments: Sequence[str]) -> int:
     """Replace this process with `program`, which is empty if it is not installed."""
     view = ContainerView.current()
-    while any(map(_RETRY_OPTION.fullmatch, arguments)) and view.root and not view.ready():
-        time.sleep(POLL_INTERVAL)  # the program could not learn the port between its attempts
+    if any(map(_RETRY_OPTION.fullmatch, arguments)):
+        _wait_for_broker(arguments, view)
     try:
         words = local_arguments(name, arguments, view)
         if not program:
@@ -46,6 +46,18 @@ def main(name: str, program: str, arguments: Sequence[str]) -> int:
         os.environ["no_proxy"] = ",".join(filter(None, [direct, "localhost", *view.host_names]))
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     return os.execv(program, [name, *words])
+
+
+def _wait_for_broker(arguments: Sequence[str], view: ContainerView) -> None:
+    """Wait if a URL names the broker, because a program cannot change ports between attempts."""
+    urls = [each for each in arguments if _URL.match(each) and "://" in each]
+    while not view.ready():
+        try:
+            local_arguments("wget", urls, view)
+        except ConnectionRefusedError:
+            time.sleep(POLL_INTERVAL)
+        else:
+            return
 
 
 def local_arguments(name: str, arguments: Sequence[str], view: ContainerView) -> list[str]:

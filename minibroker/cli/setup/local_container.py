@@ -148,7 +148,7 @@ class LocalContainer:
 
 
 def _below_root(mount: Mount) -> list[Mount]:
-    """Split a mount at `/`, because the other paths remain those of this machine."""
+    """Split a mount at `/`, because all other paths stay on this machine."""
     if mount.target != "/" or isinstance(mount.source, bytes):
         return [mount]
     return [Mount(each, f"/{each.name}") for each in mount.source.iterdir()]

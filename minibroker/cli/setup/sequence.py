@@ -51,7 +51,7 @@ class Setup:
     def __init__(self, server: ServerHost, broker: RunBroker, container: Container) -> None:
         self._server, self._broker, self._container = server, broker, container
         self._main: LocalContainer | None = None
-        """RabbitMQ's container. `None` if the scripts are meant for the host."""
+        """RabbitMQ's container. `None` if the scripts were written for the host."""
         self._reported: set[str] = set()
 
     def run(self, stack: ExitStack) -> None:
@@ -95,6 +95,8 @@ class Setup:
             broker.inherited = main.broker_environment()
             broker.before_start = self._before_start
             main.publish()
+            if any(isinstance(each, InitScript) and each.starts_server for each in scripts):
+                self._record_ports(main, broker.inherited)  # a script may already wait for a port
         else:
             main.files.forget_scripts()
         return scripts
@@ -107,9 +109,12 @@ class Setup:
                 **{name: it for name, it in environment.items() if not _is_for_host(name)},
                 **{name: it for name, it in self._broker.inherited.items() if _is_for_host(name)},
             }
-        self._main.view.listeners += _configured_ports(self._broker.given, environment)
-        self._main.publish()
+        self._record_ports(self._main, environment)
         return environment
+
+    def _record_ports(self, main: LocalContainer, environment: Mapping[str, str]) -> None:
+        main.view.listeners += _configured_ports(self._broker.given, environment)
+        main.publish()
 
     def _run_scripts(self, scripts: Sequence[InitScript | Script], stack: ExitStack) -> None:
         """Run the scripts. Until one starts the server, they run without it, like build steps."""

@@ -41,7 +41,7 @@ class Word:
 
 
 def split_script(text: str) -> list[Word]:
-    """Return the words in the order of their start. A word contains those of its substitutions."""
+    """Return the words in the order of their start. Substitutions have nested words."""
     scanner = _Scanner(text)
     scanner.scan(0, "", 0)
     return sorted(scanner.words, key=lambda word: word.start)
