@@ -11,10 +11,8 @@ from ...server.settings import OptionError
 from .project import Project
 from .service import Service
 
-_SETS_UP = re.compile(
-    r"rabbitmq(ctl|admin|-plugins)|/(definitions|vhosts|users|permissions|policies|parameters"
-    r"|exchanges|queues|bindings)\b"
-)
+_RESOURCES = "definitions|vhosts|users|permissions|policies|parameters|exchanges|queues|bindings"
+_SETS_UP = re.compile(rf"rabbitmq(ctl|admin|-plugins)|/({_RESOURCES})\b|(?<![\w.-])({_RESOURCES})/")
 _USES_RABBITMQ = re.compile(r"rabbitmq(ctl|admin|-plugins)|1567[12]")
 
 
@@ -68,7 +66,7 @@ class Services:
         found, skipped = {}, []
         for name, service in self._services.items():
             try:
-                if service is broker or not self._sets_up(service, broker):
+                if service is broker or not self._uses_broker(service, broker):
                     continue
                 obstacle = self._obstacle(service)
             except (OptionError, OSError) as error:
@@ -85,7 +83,7 @@ class Services:
             order = list(TopologicalSorter(graph).static_order())
         return [found[name] for name in order if name in found], skipped
 
-    def _sets_up(self, service: Service, broker: Service) -> bool:
+    def _uses_broker(self, service: Service, broker: Service) -> bool:
         """Return whether a service's command uses the tools or the HTTP API of the broker."""
         if service in self._with_rabbitmq and service.starts_server():
             return False
@@ -96,9 +94,8 @@ class Services:
         )
         if service in self._with_rabbitmq:
             return bool(is_addressed)
-        return bool(
-            is_addressed and _SETS_UP.search(service.script_text()) and _USES_RABBITMQ.search(text)
-        )
+        is_plausible = service.image.flavour == "shell" or _SETS_UP.search(service.script_text())
+        return bool(is_addressed and is_plausible and _USES_RABBITMQ.search(text))
 
     def _obstacle(self, service: Service) -> str:
         """Return the reason why a service may be more than an init container, if there is one."""
@@ -114,6 +111,8 @@ class Services:
             return "its image is not RabbitMQ's, a shell's or curl's"
         if section.values("ports") or section.text("restart") in {"always", "unless-stopped"}:
             return "it publishes ports or always restarts"
+        if not has_rabbitmq and not _SETS_UP.search(service.script_text()):
+            return "its script does not seem to change the broker"
         return ""
 
 
