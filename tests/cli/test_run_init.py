@@ -128,6 +128,13 @@ def test_an_entry_script_starts_the_server_if_that_is_its_argument(tmp_path, fil
     assert not InitScript(Script("", f"{tmp_path}/start rabbitmqctl status"), files).starts_server
 
 
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\r\n"), ("utf-8-sig", "\n")])
+def test_the_copy_of_a_script_from_windows_can_run(tmp_path, files, encoding, newline):
+    text = "#!/bin/sh\nrabbitmq-server\n"
+    (tmp_path / "init").write_text(text, encoding, newline=newline)
+    assert files.files.copy_script(tmp_path / "init").read_bytes() == text.encode()
+
+
 def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):
     (tmp_path / "init.sh").write_bytes(b"#!/bin/sh\r\n")
     with pytest.raises(OptionError, match="CRLF"):

@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import tempfile
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -154,13 +155,24 @@ class ContainerFiles:
         _remove(target)
         incomplete.rename(target)
         if _is_script(target):
+            _convert_from_windows(target)
             self._new_scripts.append(target)
 
 
 def _is_script(file: Path) -> bool:
     with file.open("rb") as stream:
         start = stream.read(1024)
-    return b"\0" not in start and bool(start.startswith(b"#!") or _SCRIPT.fullmatch(file.name))
+    return b"\0" not in start and bool(
+        start.removeprefix(BOM_UTF8).startswith(b"#!") or _SCRIPT.fullmatch(file.name)
+    )
+
+
+def _convert_from_windows(script: Path) -> None:
+    """Remove the byte order mark and the CRLF line ends with which a script could not run."""
+    with script.open("rb") as stream:
+        first = stream.readline(1024)
+    if first.startswith(BOM_UTF8) or first.endswith(b"\r\n"):
+        script.write_bytes(script.read_bytes().removeprefix(BOM_UTF8).replace(b"\r\n", b"\n"))
 
 
 def _remove(path: Path) -> None:
