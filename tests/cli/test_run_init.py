@@ -7,6 +7,7 @@ import os
 import pytest
 
 from minibroker.cli.container import Container, Script
+from minibroker.cli.options import collect
 from minibroker.cli.server_process import ServerProcess
 from minibroker.cli.setup import init_script
 from minibroker.cli.setup.init_script import InitScript, busy_processes
@@ -133,6 +134,15 @@ def test_the_copy_of_a_script_from_windows_can_run(tmp_path, files, encoding, ne
     text = "#!/bin/sh\nrabbitmq-server\n"
     (tmp_path / "init").write_text(text, encoding, newline=newline)
     assert files.files.copy_script(tmp_path / "init").read_bytes() == text.encode()
+
+
+@pytest.mark.parametrize("has_scripts", [False, True])
+def test_a_file_that_a_script_may_use_is_not_reported_as_unused(tmp_path, files, has_scripts):
+    (tmp_path / "template.json").touch()
+    files.view.has_scripts = has_scripts
+    files.publish()
+    notes = collect({"config": str(tmp_path)}, files.broker_environment()).notes
+    assert ("template.json" in "".join(notes)) != has_scripts
 
 
 def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):

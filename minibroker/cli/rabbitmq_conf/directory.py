@@ -15,9 +15,13 @@ STANDARD_NAMES = {"rabbitmq.conf", "rabbitmq.config", "advanced.config", "conf.d
 class Directory:
     """The configuration directory: `path` itself, or the parent if `path` is a single file."""
 
-    def __init__(self, path: Path, local_path: Callable[[str], str] = str) -> None:
+    def __init__(
+        self, path: Path, local_path: Callable[[str], str] = str, has_scripts: bool = False
+    ) -> None:
         """Pass `local_path` if a private directory replaces the container's file system."""
         self._local_path = local_path
+        self._has_scripts = has_scripts
+        """Whether set-up scripts may use the files that the broker does not read."""
         self.is_complete = path.is_dir()
         """Whether the whole directory was given, so that all its files are configuration."""
         self.path = path if self.is_complete else path.parent
@@ -68,9 +72,8 @@ class Directory:
                     pending.append(file)
                 elif file not in used:
                     found.append(file.relative_to(root))
-        return sorted(
-            each.as_posix() for each in found if self.is_complete or str(each) in STANDARD_NAMES
-        )
+        lists_all = self.is_complete and not self._has_scripts
+        return sorted(each.as_posix() for each in found if lists_all or str(each) in STANDARD_NAMES)
 
 
 def _absolute(path: Path | str) -> Path:

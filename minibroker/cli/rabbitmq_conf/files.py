@@ -73,14 +73,15 @@ def read_sources(
     """
     original: Callable[[str], str] = str
     local_path: Callable[[str], str] = str
+    has_scripts = False
     if CONTAINER_VARIABLE in environment:
         from ..rabbitmqadmin.container_view import ContainerView  # noqa: PLC0415 -- optional
 
         view = ContainerView.current(environment)
-        original, local_path = view.original, view.local_path
+        original, local_path, has_scripts = view.original, view.local_path, view.has_scripts
         others = {key: it for key, it in view.variables.items() if not key.startswith("RABBITMQ_")}
         environment = {key: original(it) for key, it in {**others, **environment}.items()}
-    directory = None if path is None else Directory(Path(path), local_path)
+    directory = None if path is None else Directory(Path(path), local_path, has_scripts)
     sources = Sources(directory=directory)
 
     def locate(name: str) -> Path:

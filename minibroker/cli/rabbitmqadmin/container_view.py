@@ -38,6 +38,7 @@ class ContainerView:
         self.listeners: list[tuple[int, str, int]] = fields.get("listeners", [])
         """Each port in the container, its listener's name, and its index among such listeners."""
         self.variables: dict[str, str] = fields.get("variables", {})
+        self.has_scripts: bool = fields.get("has_scripts", False)
 
     @classmethod
     def read(cls, file: str | Path | None) -> ContainerView:

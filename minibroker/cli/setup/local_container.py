@@ -57,6 +57,7 @@ class LocalContainer:
             ready_file=str(server.ready_file),
             listeners=[(port, name, 0) for name, port in STANDARD_PORTS.items()],
             variables=container.variables,
+            has_scripts=bool(container.scripts),
         )
         programs = {name: server.tools / name for name in TOOLS}
         programs |= {name: self._bin / name for name in (*install_wrappers(self._bin), ENTRYPOINT)}
