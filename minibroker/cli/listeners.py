@@ -28,7 +28,7 @@ class Listeners:
     """The listeners of one server. `control` handles the web UI's requests to a test broker."""
 
     def __init__(self, broker: Broker, server: Server, control: Control | None = None) -> None:
-        self._broker, self._server, self._control = broker, server, control
+        self._broker, self.server, self._control = broker, server, control
         self._contexts: list[tuple[ServerContext, TLSOptions]] = []
         self._http_urls: dict[ListenerProtocol, list[str]] = {}
 
@@ -36,7 +36,7 @@ class Listeners:
         """Return the URLs of a protocol's open listeners, in the order of opening."""
         if protocol.is_http:
             return self._http_urls.get(protocol, [])
-        return self._server._urls[protocol]
+        return self.server._urls[protocol]
 
     def url(self, protocol: ListenerProtocol) -> str | None:
         """Return a protocol's first URL, or `None` if it has no open listener."""
@@ -86,9 +86,9 @@ class Listeners:
     ) -> None:
         protocol = listener.protocol
         if listener.unix is not None:
-            await self._server.listen_unix(listener.unix)
+            await self.server.listen_unix(listener.unix)
         elif not protocol.is_http:
-            await self._server._listen(protocol, listener.host, port, tls)
+            await self.server._listen(protocol, listener.host, port, tls)
         else:
             url = self._start_http(config, protocol, (listener.host, port), tls).url
             self._http_urls.setdefault(protocol, []).append(url)

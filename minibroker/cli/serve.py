@@ -27,11 +27,12 @@ from ..management.hosted_app import ensure_installed
 from ..model.users import GUEST
 from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
-from ..server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS
+from ..server.protocols import MANAGEMENT, PROTOCOLS
 from ..server.settings import OPTIONS, OptionError
 from ..shared import ServingLock, take_over
 from . import logging_setup
 from .accounts import apply_accounts
+from .announcements import addresses_of, ready_lines
 from .config import ServeConfig
 from .listeners import Listeners
 from .memory import MemoryLimit
@@ -54,7 +55,6 @@ SWITCH_INTERVAL = 0.001
 """Seconds that the event loop waits for the GIL after each system call while the storage or clock
 thread is computing. Python's default is 5 ms.
 """
-_OTHER_MESSAGING = [each for each in PROTOCOLS if each is not AMQP and not each.is_http]
 LOOPS = {"auto": None, "asyncio": False, "uvloop": True}
 logger = logging.getLogger("minibroker.serve")
 
@@ -154,13 +154,6 @@ def _history_limit(config: ServeConfig) -> int:
     except ImportError:
         return 0
     return DEFAULT_LIMIT
-
-
-def _one_per_port(urls: list[str]) -> list[str]:
-    first: dict[str, str] = {}
-    for url in urls:
-        first.setdefault(url.rpartition(":")[2], url)
-    return list(first.values())
 
 
 def _check_combinations(config: ServeConfig) -> None:
@@ -373,14 +366,8 @@ class BrokerProcess:
             logger.info(
                 "test control endpoint on %s", control, extra={"fields": {"control": control}}
             )
-        print(f"ready {server.url}", flush=True)
-        for protocol in _OTHER_MESSAGING:
-            for url in _one_per_port(self.listeners.urls(protocol)):
-                print(f"{protocol.service} {url}", flush=True)
-        # A script that did not pass `--management` expects no such line.
-        origins = [each.origin for each in self._configured.listeners_of(MANAGEMENT)]
-        if management is not None and "default" not in origins:
-            print(f"management {management}", flush=True)
+        lines = ready_lines(self._configured, addresses_of(self.listeners, control))
+        print("".join(f"{each}\n" for each in lines), end="", flush=True)
         self._log_web_ui(management)
         self._memory.log()
         logger.info("Server startup complete")  # RabbitMQ's log line, which some tools wait for.
@@ -398,20 +385,12 @@ class BrokerProcess:
 
     def write_ready_file(self) -> None:
         """Write the current addresses to the ready file, if there is one. Raises `OptionError`."""
-        server = self.server
-        if self._ready is None or server is None:
+        if self._ready is None or self.server is None:
             return
-        is_watched, listeners = self._ready_content is not None, self.listeners
+        is_watched = self._ready_content is not None
         self._ready_content = {
             "pid": os.getpid(),
-            "url": server.url,
-            "native_url": server.native_url,
-            "urls": server.urls,
-            "native_urls": server.native_urls,
-            **{each.service: listeners.url(each) for each in _OTHER_MESSAGING},
-            **{f"{each.service}_urls": listeners.urls(each) for each in _OTHER_MESSAGING},
-            "control": self.control_url,
-            **{each.service: listeners.url(each) for each in (MANAGEMENT, METRICS)},
+            **addresses_of(self.listeners, self.control_url),
             "ports": ports_of(self.broker._listeners),
             "blocked": self.broker.blocked,
         }

@@ -16,10 +16,9 @@ from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from ...server.protocols import AMQP, MANAGEMENT, PROTOCOLS
 from ...server.settings import OptionError
 from .. import logging_setup
-from ..config import ServeConfig
+from ..announcements import ready_lines
 from ..container import Container
 from ..options import PREFIX, collect
 from ..processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile
@@ -46,20 +45,6 @@ def serve(given: Mapping[str, Any]) -> int:
         if str(error):  # the broker has already shown the cause of a failed start
             print(f"minibroker: {str(error).removeprefix('minibroker: ')}", file=sys.stderr)
         return CANNOT_START
-
-
-def _ready_lines(config: ServeConfig, ready: Mapping[str, Any]) -> list[str]:
-    """Return the lines that the broker has printed to its own standard output."""
-    lines = [f"ready {ready['url']}"]
-    for service in (each.service for each in PROTOCOLS if not (each.is_http or each is AMQP)):
-        by_port: dict[str, str] = {}
-        for url in ready[f"{service}_urls"]:
-            by_port.setdefault(url.rpartition(":")[2], url)
-        lines += (f"{service} {url}" for url in by_port.values())
-    origins = [each.origin for each in config.listeners_of(MANAGEMENT)]
-    if ready["management"] is not None and "default" not in origins:
-        lines.append(f"management {ready['management']}")
-    return lines
 
 
 class _Supervisor:
@@ -133,7 +118,7 @@ class _Supervisor:
         self._follow(server)
         assert broker.config is not None
         logger.info("the set-up is done")
-        print(*_ready_lines(broker.config, ready), sep="\n", flush=True)
+        print(*ready_lines(broker.config, ready), sep="\n", flush=True)
         # A script may have replaced the child process with another broker.
         replacement = None if server.status() is None else Parent(ready["pid"])
         while server.status() is None if replacement is None else replacement.alive():
