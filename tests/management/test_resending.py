@@ -194,12 +194,12 @@ def test_a_dead_letter_goes_only_to_the_queue_where_it_died(broker, channel, clo
     assert depths(broker)["dead"] == 2
 
 
-def test_a_dead_letter_that_died_twice_goes_to_the_first_queue(broker, channel, resend):
+def test_a_dead_letter_that_died_twice_goes_to_the_queue_that_rejected_it(broker, channel, resend):
     to_q = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q", "x-max-length": 0}
     channel.declare_queue("first", durable=True, arguments=to_q)
     channel.publish("", "first", b"")
     channel.reject(channel.get("q").entry.tag, requeue=False)
-    assert resend("dead").json["routing_key"] == "first"
+    assert resend("dead").json["routing_key"] == "q"
 
 
 def test_a_dead_letter_whose_queue_is_gone_takes_its_original_route(broker, channel, resend):
