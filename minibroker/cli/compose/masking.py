@@ -18,7 +18,7 @@ _PASSWORDS = re.compile(
     | (?<![\w-])(?:-\w{{0,5}}u|--user)[ =]*+["']?[^\s:"']++:
     | (?:pass(?:word|wd)?(?:_hash)?|secret|token|cookie)\\?["']?[ \t]*+[=:][ \t]*+
     | (?:--password|--erlang-cookie|\bBasic|\bBearer|default_pass)[ \t]++
-    | rabbitmqadmin\b[^\n;&|]{{0,200}}?[ \t]-p[ \t]*+
+    | rabbitmqadmin\b[^\n;&|]{{0,200}}?[ \t](?-i:-p)[ \t]*+
     ) ((?<=:)[^\s/"'`]+(?=@)|{_VALUE})""",
     re.VERBOSE | re.IGNORECASE,
 )

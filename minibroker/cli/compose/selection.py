@@ -95,7 +95,8 @@ class Services:
         if service in self._with_rabbitmq:
             return bool(is_addressed)
         is_plausible = service.image.flavour == "shell" or _SETS_UP.search(service.script_text())
-        return bool(is_addressed and is_plausible and _USES_RABBITMQ.search(text))
+        has_api = _USES_RABBITMQ.search(text) or re.search(rf"[/@]({names}):\d+/api/", text)
+        return bool(is_addressed and is_plausible and has_api)
 
     def _obstacle(self, service: Service) -> str:
         """Return the reason why a service may be more than an init container, if there is one."""

@@ -71,6 +71,7 @@ def test_masking_does_not_hide_code(project):
         ("image: alpine, command: sh /s/a.sh, volumes: ['./s:/s'], environment: [H=mq]", "runs"),
         ("image: rabbitmq, entrypoint: /s/a.sh, volumes: ['./s:/s'], depends_on: [mq]", "runs"),
         ("image: alpine, command: [sh, -c, 'A=mq:15672/api; put \"users/a\"']", "runs"),
+        ("image: curlimages/curl, command: '-X PUT http://mq:8099/api/vhosts/a'", "runs"),
         (f"image: python, command: '{API}'", "named"),
         (f"build: s, command: '{API}'", "named"),
         (f"image: alpine, command: '{API}', restart: always", "named"),
