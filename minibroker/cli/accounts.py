@@ -10,7 +10,7 @@ from typing import Any
 from ..broker.broker import Broker
 from ..management.to_json import VERBS
 from ..model.access import Permissions
-from ..server.settings import OptionError, parse_name
+from .option_table import OptionError, parse_name
 
 logger = logging.getLogger("minibroker.serve")
 

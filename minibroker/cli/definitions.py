@@ -28,7 +28,7 @@ from ..management.definitions import (
     read_definitions,
 )
 from ..management.definitions.reading import MAX_FILE_SIZE
-from ..server.settings import OptionError
+from .option_table import OptionError
 from .remote.api import (
     DEFAULT_URL,
     URL_HELP,

@@ -12,11 +12,11 @@ from pathlib import Path
 from ..clock import Clock, ManualClock, SystemClock
 from ..management.errors import ApiError
 from ..server import Server
-from ..server.settings import OptionError
 from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
 from ..testing.waiting.heartbeats import send_heartbeats
 from .config import ServeConfig
+from .option_table import OptionError
 
 MARKER_FILE = "minibroker-test.json"
 

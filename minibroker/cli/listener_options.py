@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 from ..server.protocols import AMQP, PROTOCOLS, ListenerProtocol
-from ..server.settings import LISTEN, OptionError
 from .config import ListenerConfig, Origin, TLSOptions
+from .option_table import LISTEN, OptionError
 from .ports import PortMap
 
 MAX_PORT = 65_535

@@ -12,10 +12,10 @@ from ..common.userfiles import check_readable
 from ..management import HostedApp, serve, serve_metrics, serve_web_mqtt
 from ..server import Server
 from ..server.protocols import MANAGEMENT, METRICS, ListenerProtocol
-from ..server.settings import OptionError
 from ..server.sockets import is_loopback
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
 from .config import ListenerConfig, ServeConfig, TLSOptions
+from .option_table import OptionError
 
 if TYPE_CHECKING:
     from ..management.application import Control  # needs an optional dependency

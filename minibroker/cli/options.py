@@ -16,19 +16,11 @@ from ..common.text_values import split_commas
 from ..common.userfiles import expand_home, parse_toml, read_text
 from ..model.profile import get_profile
 from ..server.protocols import AMQP, PROTOCOLS, WEB_MQTT
-from ..server.settings import (
-    INVALID_PID,
-    LISTEN,
-    OPTIONS,
-    PROFILE_SETTINGS,
-    USER,
-    Option,
-    OptionError,
-    ServerSettings,
-)
+from ..server.settings import ServerSettings
 from .accounts import accounts_of
 from .config import ListenerConfig, Origin, ServeConfig
 from .listener_options import ListenerOptions, from_table
+from .option_table import INVALID_PID, LISTEN, OPTIONS, PROFILE_SETTINGS, USER, Option, OptionError
 from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
 from .rabbitmq_conf.listeners import management_bypasses_web_mqtt_port
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.stop_flag import StopFlag
-from ..server.settings import OptionError
+from .option_table import OptionError
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)

@@ -28,7 +28,6 @@ from ..model.users import GUEST
 from ..server import Server
 from ..server.hosting import new_event_loop, report_loop_errors
 from ..server.protocols import MANAGEMENT, PROTOCOLS
-from ..server.settings import OPTIONS, OptionError
 from ..shared import ServingLock, take_over
 from . import logging_setup
 from .accounts import apply_accounts
@@ -36,6 +35,7 @@ from .announcements import addresses_of, ready_lines
 from .config import ServeConfig
 from .listeners import Listeners
 from .memory import MemoryLimit
+from .option_table import OPTIONS, OptionError
 from .options import collect, unknown_variable_warnings
 from .ports import ports_of
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler

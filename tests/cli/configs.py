@@ -3,9 +3,9 @@
 from dataclasses import asdict, fields
 
 from minibroker.cli.config import TLSOptions
+from minibroker.cli.option_table import PROFILE_SETTINGS
 from minibroker.cli.options import collect
 from minibroker.server.protocols import STANDARD_PORTS
-from minibroker.server.settings import PROFILE_SETTINGS
 
 
 def settings_of(config):

@@ -11,11 +11,11 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.cli import main
 from minibroker.cli.definitions import import_files
+from minibroker.cli.option_table import OptionError
 from minibroker.cli.options import collect
 from minibroker.cli.remote.api import Api
 from minibroker.cli.startup import prepare
 from minibroker.management import serve
-from minibroker.server.settings import OptionError
 from minibroker.wire.amqp import spec
 
 from ..support.raw_client import RawClient

@@ -7,13 +7,13 @@ import os
 import pytest
 
 from minibroker.cli.container import Container, Script
+from minibroker.cli.option_table import OptionError
 from minibroker.cli.options import collect
 from minibroker.cli.server_process import ServerProcess
 from minibroker.cli.setup import init_script
 from minibroker.cli.setup.init_script import InitScript, busy_processes
 from minibroker.cli.setup.local_container import LocalContainer
 from minibroker.cli.setup.option_values import parse_copy
-from minibroker.server.settings import OptionError
 from minibroker.testing.processes.table import Process, session_processes
 
 from ..support.waiting import wait_until

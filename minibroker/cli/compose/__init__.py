@@ -16,7 +16,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from ...common.extras import install_command
-from ...server.settings import OptionError
+from ..option_table import OptionError
 
 if TYPE_CHECKING:
     from .translation import Translation

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .dockerfile_syntax import Instruction, expand, instructions, split_words
 from .filesystem import container_path
 from .images import Image

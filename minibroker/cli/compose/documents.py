@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .text_files import read_file, shown
 
 MAX_DEPTH, MAX_VALUES = 50, 500_000

@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 from ...common.userfiles import absolute_path
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .documents import read_documents
 from .section import Layer, Section, Source
 from .text_files import shown

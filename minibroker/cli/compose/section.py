@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from ...common.userfiles import expand_home
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .documents import Replacement
 from .text_files import shown
 from .variables import interpolate

@@ -7,7 +7,7 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 
 from ...common.advice import list_choices
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .project import Project
 from .service import Service
 

@@ -6,7 +6,7 @@ import re
 from contextlib import suppress
 from functools import cached_property
 
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .dockerfile import Dockerfile
 from .filesystem import container_path
 from .images import Image

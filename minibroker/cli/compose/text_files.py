@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from ...common.userfiles import read_text
-from ...server.settings import OptionError
+from ..option_table import OptionError
 
 MAX_LENGTH = 1 << 20
 """Maximum number of characters in a file, and in a value after interpolation."""

@@ -16,8 +16,8 @@ from ...common.safe_text import printable
 from ...common.text_values import split_commas
 from ...common.userfiles import expand_home, parse_toml, read_text
 from ...model.profile import profile_for_version
-from ...server.settings import OptionError
 from ..container import Container, Script
+from ..option_table import OptionError
 from .filesystem import CONFIG, ENABLED_PLUGINS
 from .images import BITNAMI_SCRIPTS
 from .masking import shown_command, shown_variable

@@ -8,7 +8,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from pathlib import Path
 
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .text_files import MAX_LENGTH, read_file, shown
 
 MAX_NESTING = 20

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from ...common.userfiles import read_text
 from ...model.users import GUEST
-from ...server.settings import OptionError, parse_name
 from ..accounts import DefaultUser
+from ..option_table import OptionError, parse_name
 from .syntax import Entry
 
 PREFIX = "RABBITMQ_"

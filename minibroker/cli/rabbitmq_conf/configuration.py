@@ -9,9 +9,10 @@ from typing import Any, NamedTuple, TypeAlias
 
 from ...common.process_memory import available_memory
 from ...server.protocols import ListenerProtocol
-from ...server.settings import NO_TIMEOUT, OptionError
+from ...server.settings import NO_TIMEOUT
 from ..accounts import DefaultUser
 from ..config import ServeConfig
+from ..option_table import OptionError
 from .directory import Directory
 from .syntax import Entry
 

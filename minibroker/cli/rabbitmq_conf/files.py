@@ -11,7 +11,7 @@ from itertools import filterfalse
 from pathlib import Path
 
 from ...common.userfiles import read_text
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from . import bitnami, erlang
 from .bitnami import BitnamiVariables
 from .directory import Directory

@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping, Sequence
 
 from ...server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS, WEB_MQTT, ListenerProtocol
-from ...server.settings import LOOPBACK_HOSTS, OptionError
 from ..config import ListenerConfig
+from ..option_table import LOOPBACK_HOSTS, OptionError
 from .configuration import Configuration, Table
 from .logins import check_password, disable_certificate_logins
 from .plugins import Plugins

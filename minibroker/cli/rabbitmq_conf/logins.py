@@ -8,8 +8,9 @@ from __future__ import annotations
 from ...management.to_json import VERBS
 from ...model.access import Permissions
 from ...model.users import GUEST
-from ...server.settings import MECHANISMS, parse_name, parse_password
+from ...server.settings import MECHANISMS
 from ..accounts import DefaultUser
+from ..option_table import parse_name, parse_password
 from .configuration import Configuration, Remedy
 from .unsupported import WITHOUT_MANAGEMENT
 

@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection
 
 from ...server.protocols import BY_PLUGIN
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .configuration import Configuration
 from .syntax import Entry
 

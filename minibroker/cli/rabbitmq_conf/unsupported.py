@@ -12,7 +12,7 @@ from operator import methodcaller
 
 from ...common.advice import closest_match
 from ...server.protocols import MANAGEMENT, METRICS, MQTT, PROTOCOLS, WEB_MQTT, ListenerProtocol
-from ...server.settings import OPTIONS
+from ..option_table import OPTIONS
 from .configuration import Configuration, Remedy
 
 REMOVE = Remedy()

@@ -21,13 +21,13 @@ from urllib.parse import urlsplit
 from ...broker.broker import Broker
 from ...errors import LogError, LogLocked, MiniBrokerError
 from ...server.port_reservations import reserving_automatic_ports
-from ...server.settings import OPTIONS, OptionError
 from ...shared import take_over
 from ...shared.files import create_file
 from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
 from ...testing.processes.addresses import subscriptions_of
+from ..option_table import OPTIONS, OptionError
 from ..ports import CONTROL, Ports, ports_of, with_previous_ports
 from ..rabbitmq_conf.directory import Directory
 from ..startup import prepare

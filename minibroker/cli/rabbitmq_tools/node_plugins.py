@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ...server.protocols import BY_PLUGIN
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from ..options import collect
 from ..ports import Ports, with_previous_ports
 from .nodes import NodeDirectory, PreviousRun

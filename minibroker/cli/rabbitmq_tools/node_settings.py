@@ -20,7 +20,7 @@ from ...common.process_memory import available_memory, release_free_memory
 from ...management.process import memory_used
 from ...model.alarm import ProcessAlarm
 from ...model.flow_control import DISK_WATERMARK, MEMORY_WATERMARK
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from .endpoint import Request
 
 if TYPE_CHECKING:

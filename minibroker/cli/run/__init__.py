@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ...server.settings import OptionError
 from ...testing.processes.readiness import NotReady
 from .. import serve
+from ..option_table import OptionError
 from ..processes import SIGHUP
 from ..rabbitmq_tools.launchers import TOOLS, tool_command
 from ..server_process import ServerProcess, StartupError

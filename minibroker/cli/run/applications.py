@@ -9,11 +9,11 @@ from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 from ...common.safe_text import safe_message
-from ...server.settings import OptionError
 from ...testing.processes.addresses import Subscriptions
 from ...testing.processes.group import Command, ProcessGroup, describe_exit
 from ...testing.processes.readiness import Readiness
 from ..listener_options import MAX_PORT
+from ..option_table import OptionError
 from ..rabbitmq_tools.client import NodeClient
 from ..rabbitmq_tools.errors import Failure
 from ..rabbitmq_tools.nodes import NodeDirectory

@@ -13,7 +13,6 @@ from typing import Any
 
 from ...common.real_time import monotonic
 from ...common.safe_text import safe_message
-from ...server.settings import OptionError
 from ...testing.explore.baseline import Baseline, open_baseline
 from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Exploration, Explorer
 from ...testing.explore.findings import COMMAND
@@ -21,6 +20,7 @@ from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
+from ..option_table import OptionError
 from ..setup import setup_options
 from ..setup.option_values import concealed
 from ..setup.run_broker import report, serve_options

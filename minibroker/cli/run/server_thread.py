@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from ...server.settings import OptionError
 from ...testing import TestBroker
 from .. import make_parser
+from ..option_table import OptionError
 from ..options import collect
 from ..serve import SWITCH_INTERVAL, BrokerProcess, set_up_process
 from ..server_process import ServerHost, StartupError

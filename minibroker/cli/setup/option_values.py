@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
-from ...server.settings import OptionError
 from ..container import Mount, Script
+from ..option_table import OptionError
 
 
 def parse_copy(text: str) -> Mount:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 
-from ...server.settings import OptionError
+from ..option_table import OptionError
 from ..rabbitmq_tools.launchers import TOOLS
 from ..rabbitmqadmin.container_view import ContainerView
 from .shell_words import COMMENT, Word, split_script

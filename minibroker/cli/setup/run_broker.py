@@ -11,8 +11,8 @@ from typing import Any
 
 from ...common.safe_text import safe_message
 from ...management.hosted_app import ensure_installed
-from ...server.settings import OPTIONS, OptionError
 from ..config import ServeConfig
+from ..option_table import OPTIONS, OptionError
 from ..options import collect
 from ..rabbitmq_tools.start_request import StartRequest
 from ..server_process import ServerHost

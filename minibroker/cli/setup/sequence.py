@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from ...server.settings import OptionError
 from ..container import Container, Script
+from ..option_table import OptionError
 from ..options import collect, is_own_file
 from ..rabbitmqadmin.container_view import BROKER_FILE
 from ..server_process import ServerHost

@@ -16,10 +16,10 @@ from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from ...server.settings import OptionError
 from .. import logging_setup
 from ..announcements import ready_lines
 from ..container import Container
+from ..option_table import OptionError
 from ..options import PREFIX, collect
 from ..processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile
 from ..server_process import ServerProcess, StartupError

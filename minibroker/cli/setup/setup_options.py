@@ -8,8 +8,8 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...server.settings import OptionError
 from .. import compose
+from ..option_table import OptionError
 
 if TYPE_CHECKING:
     from ..container import Container

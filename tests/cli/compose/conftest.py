@@ -4,7 +4,7 @@ from textwrap import dedent
 import pytest
 
 from minibroker.cli import compose, serve
-from minibroker.server.settings import OptionError
+from minibroker.cli.option_table import OptionError
 
 
 class Project:

@@ -6,12 +6,13 @@ from functools import cache, partial
 from pathlib import Path
 
 from minibroker import Broker, ManualClock
+from minibroker.cli.option_table import OptionError
 from minibroker.cli.options import collect
 from minibroker.cli.rabbitmq_conf.terms import parse_file
 from minibroker.errors import CommandInvalid
 from minibroker.server.login import Authenticator
 from minibroker.server.sasl import LoginRefused, Peer
-from minibroker.server.settings import OptionError, ServerSettings
+from minibroker.server.settings import ServerSettings
 from minibroker.wire.amqp import encode_table
 
 from ..target import Target
