@@ -9,7 +9,7 @@ from __future__ import annotations
 REQUIREMENTS = {
     "azure": ("azure-identity>=1.15", "azure-servicebus>=7.15,<8"),
     "brotli": ("brotli>=1.2",),
-    "management": ("anyio>=4", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
+    "management": ("anyio>=4", "PyYAML>=6.0.1", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
     "mongodb": ("pymongo>=4.10",),
     "nats": ("nats-py>=2.13", "nkeys>=0.2.1"),
     "redis": ("redis>=5.1",),
