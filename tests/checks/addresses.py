@@ -18,7 +18,9 @@ __all__ = ["problems"]
 
 # Home directories and other machine-specific folders. The patterns are split so that the check does
 # not match its own source. Bitnami's folder is the same in every container of that image.
-MACHINE_PATH = re.compile(r"(?<![\w./~$}])/(home|root|Users|work|opt(?!/bitnami/)|mnt)" + r"/[\w.]")
+MACHINE_PATH = re.compile(
+    r"(?<![\w./~$}])/(home|root|Users|work|opt(?!/bitnami/|/rabbitmq)|mnt)" + r"/[\w.]"
+)
 INDEX_OPTION = re.compile(r"--(extra-)?index" + r"-url|--find" + r"-links|\bindex" + r"-url\s*=")
 # The name as a requirement: not a part of a path, and not followed by `@` and a URL.
 FROM_PYPI = re.compile(

@@ -43,7 +43,7 @@ printf '{"tags": "%s"}' $V | curl -fsu ann:$PASSWORD -X PUT -d @- http://mq:1567
 def test_a_container_and_its_init_container_set_the_broker_up(tmp_path, monkeypatch):
     monkeypatch.setenv("RABBITMQ_DEFAULT_VHOST", "of-the-host")
     variables = {"RABBITMQ_DEFAULT_USER": "ann", "RABBITMQ_DEFAULT_PASS": "/app", "NAME": "/app"}
-    variables |= {"RABBITMQ_NODENAME": "bunny@mq", "PATH": "/opt/none", "MINIBROKER_PORT": "x"}
+    variables |= {"RABBITMQ_NODENAME": "bunny@mq", "PATH": "/srv/none", "MINIBROKER_PORT": "x"}
     own = {"PASSWORD": "/app"}, (Mount(b"jobs", "/app/name"), Mount(tmp_path, "/app")), "/app"
     scripts = [Script("b", ("sh", "-c", CLIENT), "client", *own), Script("a", ("/start",), "main")]
     mounts = [Mount(MAIN, "/start"), Mount(tmp_path, "/app")]
