@@ -12,7 +12,10 @@ from .project import Project
 from .service import Service
 
 _RESOURCES = "definitions|vhosts|users|permissions|policies|parameters|exchanges|queues|bindings"
-_SETS_UP = re.compile(rf"rabbitmq(ctl|admin|-plugins)|/({_RESOURCES})\b|(?<![\w.-])({_RESOURCES})/")
+_SETS_UP = re.compile(
+    rf"rabbitmq(ctl|admin|-plugins)|/({_RESOURCES})\b|(?<![\w.-])({_RESOURCES})/"
+    r"|(-X|--request|--method)\W*(PUT|POST)\b"
+)
 _USES_RABBITMQ = re.compile(r"rabbitmq(ctl|admin|-plugins)|1567[12]")
 
 
@@ -68,7 +71,7 @@ class Services:
             try:
                 if service is broker or not self._uses_broker(service, broker):
                     continue
-                obstacle = self._obstacle(service)
+                obstacle = self._obstacle(service, broker)
             except (OptionError, OSError) as error:
                 is_candidate = service.image.flavour and _depends_on(service, broker)
                 skipped += [f"{name} ({error})"] if is_candidate else []
@@ -84,7 +87,7 @@ class Services:
         return [found[name] for name in order if name in found], skipped
 
     def _uses_broker(self, service: Service, broker: Service) -> bool:
-        """Return whether a service's command uses the tools or the HTTP API of the broker."""
+        """Return whether a service may use the tools or the HTTP API of the broker."""
         if service in self._with_rabbitmq and service.starts_server():
             return False
         text = "\n".join([service.script_text(), *service.image.variables.values()])
@@ -94,11 +97,12 @@ class Services:
         )
         if service in self._with_rabbitmq:
             return bool(is_addressed)
+        if service.image.flavour == "shell" and _depends_on(service, broker):
+            return True  # `_obstacle` reports it, even if its script is missing or unusual
         is_plausible = service.image.flavour == "shell" or _SETS_UP.search(service.script_text())
-        has_api = _USES_RABBITMQ.search(text) or re.search(rf"[/@]({names}):\d+/api/", text)
-        return bool(is_addressed and is_plausible and has_api)
+        return bool(is_addressed and is_plausible and _has_client(service, broker))
 
-    def _obstacle(self, service: Service) -> str:
+    def _obstacle(self, service: Service, broker: Service) -> str:
         """Return the reason why a service may be more than an init container, if there is one."""
         section = service.section
         if not self._project.is_enabled(section):
@@ -112,9 +116,17 @@ class Services:
             return "its image is not RabbitMQ's, a shell's or curl's"
         if section.values("ports") or section.text("restart") in {"always", "unless-stopped"}:
             return "it publishes ports or always restarts"
-        if not has_rabbitmq and not _SETS_UP.search(service.script_text()):
-            return "its script does not seem to change the broker"
+        sets_up = _SETS_UP.search(service.script_text()) and _has_client(service, broker)
+        if not has_rabbitmq and not sets_up:
+            return "it has no readable script that changes the broker"
         return ""
+
+
+def _has_client(service: Service, broker: Service) -> bool:
+    """Return whether a service names one of RabbitMQ's tools, or the address of the HTTP API."""
+    text = "\n".join([service.script_text(), *service.image.variables.values()])
+    names = "|".join(map(re.escape, broker.host_names()))
+    return bool(_USES_RABBITMQ.search(text) or re.search(rf"[/@]({names}):\d+/api\b", text))
 
 
 def _may_be_server(service: Service) -> bool:

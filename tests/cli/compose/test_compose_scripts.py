@@ -72,6 +72,7 @@ def test_masking_does_not_hide_code(project):
         ("image: rabbitmq, entrypoint: /s/a.sh, volumes: ['./s:/s'], depends_on: [mq]", "runs"),
         ("image: alpine, command: [sh, -c, 'A=mq:15672/api; put \"users/a\"']", "runs"),
         ("image: curlimages/curl, command: '-X PUT http://mq:8099/api/vhosts/a'", "runs"),
+        ("image: alpine, command: [sh, -c, 'curl -X PUT mq:15672/api/$$1']", "runs"),
         (f"image: python, command: '{API}'", "named"),
         (f"build: s, command: '{API}'", "named"),
         (f"image: alpine, command: '{API}', restart: always", "named"),
@@ -80,7 +81,8 @@ def test_masking_does_not_hide_code(project):
         ("image: me/worker, depends_on: [mq]", "unrelated"),
         ("image: alpine, command: 'curl mq:15672/api/overview', depends_on: [mq]", "named"),
         ("image: alpine, command: 'curl other:15672/api/queues'", "unrelated"),
-        ("image: alpine, command: 'curl app/api/users', depends_on: [mq]", "unrelated"),
+        ("image: alpine, command: 'curl app/api/users', depends_on: [mq]", "named"),
+        ("image: alpine, command: sh /missing.sh, depends_on: [mq]", "named"),
     ],
 )
 def test_only_an_init_container_runs(project, service, outcome):
