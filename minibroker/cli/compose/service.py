@@ -13,7 +13,7 @@ from .images import Image
 from .ports import OPTION_PORTS, published_ports
 from .project import Project
 from .section import Section
-from .variables import read_env_file
+from .variables import note_if_incomplete, read_env_file
 from .volumes import DATA_VARIABLES, add_volumes
 
 USED_KEYS = {
@@ -106,7 +106,11 @@ class Service:
                 except OptionError as error:
                     raise entry.error("", str(error)) from None
         merged = {**self.image.variables, **found, **self.section.assignments("environment")}
-        self.image.variables = {x: each for x, each in merged.items() if x and each is not None}
+        self.image.variables = {
+            name: note_if_incomplete(name, value, self.section.unset)
+            for name, value in merged.items()
+            if name and value is not None
+        }
         if any("=" in x or "\0" in x + each for x, each in self.image.variables.items()):
             raise self.section.error(
                 "environment", "a variable has a null character, or = in its name"

@@ -24,6 +24,19 @@ _ASSIGNMENT = re.compile(
 _ESCAPES = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 
 
+class _Incomplete(str):
+    """A value from an environment file that refers to a variable which is not set."""
+
+    __slots__ = ()
+
+
+def note_if_incomplete(name: str, value: str, unset: set[str]) -> str:
+    """Return a variable's value, and add a note to `unset` if a part of it is missing."""
+    if isinstance(value, _Incomplete):
+        unset.add(f"a name after $ in {name} (single quotes keep a dollar sign)")
+    return value
+
+
 def interpolate(text: str, variables: Mapping[str, str], unset: set[str], depth: int = 0) -> str:
     """Replace `$NAME` and the forms of `${NAME}`, and add the missing names to `unset`.
 
@@ -38,7 +51,7 @@ def interpolate(text: str, variables: Mapping[str, str], unset: set[str], depth:
             position = _closing_brace(text, position)
             result += _braced(text[match.end() : position - 1], variables, unset, depth)
         elif name := match[1]:
-            result += variables.get(name, "")
+            result += note_if_incomplete(name, variables.get(name, ""), unset)
             if name not in variables:  # the name may be the rest of a password
                 is_whole = match[0] == text or ("_" in name and name.isupper())
                 unset.add(name if is_whole else "a name after $ (write $$ for a dollar sign)")
@@ -72,7 +85,7 @@ def _braced(text: str, variables: Mapping[str, str], unset: set[str], depth: int
         raise ValueError(f"the variable {name} is required" + (argument and f": {argument}"))
     if not operator and not is_set:
         unset.add(name)
-    return value
+    return note_if_incomplete(name, value, unset)
 
 
 def read_env_file(path: Path, outer: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
@@ -105,7 +118,10 @@ def _value(match: re.Match[str], variables: Mapping[str, str]) -> str | None:
         return single_quoted.replace("\\'", "'")
     if double_quoted is not None:
         text = re.sub(r"\\(.)", lambda each: _ESCAPES.get(each[1], each[0]), double_quoted)
-        return interpolate(text, variables, set())
-    if plain is not None:
-        return interpolate(plain.partition(" #")[0].rstrip(), variables, set())
-    return variables.get(name)
+    elif plain is not None:
+        text = plain.partition(" #")[0].rstrip()
+    else:
+        return variables.get(name)
+    unset: set[str] = set()
+    value = interpolate(text, variables, unset)
+    return _Incomplete(value) if unset else value

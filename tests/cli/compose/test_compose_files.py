@@ -201,3 +201,14 @@ def test_the_report_masks_passwords(project):
     assert "RABBITMQ_DEFAULT_USER=ann RABBITMQ_DEFAULT_PASS=***" in report
     assert "not set, and so empty: MISSING" in report
     assert "hunter2" not in report
+
+
+@pytest.mark.parametrize(
+    "use", ["env_file: .env", "environment: [A]", "environment: ['B=${A}']", ""]
+)
+def test_a_dollar_sign_that_cuts_a_value_off_in_an_env_file_is_reported(project, use):
+    project.write({".env": "A=abc$hunter2"})
+    project.broker(use)
+    report = project.report()
+    assert ("a name after $ in A" in report) == bool(use)
+    assert "hunter2" not in report
