@@ -145,6 +145,14 @@ def test_a_file_that_a_script_may_use_is_not_reported_as_unused(tmp_path, files,
     assert ("template.json" in "".join(notes)) != has_scripts
 
 
+def test_a_warning_names_a_file_by_its_path_in_the_container(files):
+    files.files.local("/etc/rabbitmq/rabbitmq.conf").write_text("hipe_compile = true")
+    files.publish()
+    given = {"config": str(files.files.local("/etc/rabbitmq"))}
+    (note,) = collect(given, files.broker_environment()).notes
+    assert note.startswith("/etc/rabbitmq/rabbitmq.conf, line 1")
+
+
 def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):
     (tmp_path / "init.sh").write_bytes(b"#!/bin/sh\r\n")
     with pytest.raises(OptionError, match="CRLF"):

@@ -94,9 +94,11 @@ def read_sources(
         sources.bitnami = BitnamiVariables(environment, find_file)
         sources.entries = sources.bitnami.entries()
     if path is not None:
-        _read_files(sources, Path(path), environment)
+        _read_files(sources, Path(path), environment, original)
     variables = {**sources.variables, **{key: each for key, each in environment.items() if each}}
     sources.plugins = _plugins(directory, variables, local_path)
+    if sources.plugins is not None:
+        sources.plugins.location = original(sources.plugins.location)
     for name in ERLANG_ARGUMENTS:
         settings, flags = erlang.read_arguments(variables.get(name, ""), name)
         _overlay(sources, settings, name, flags)
@@ -127,8 +129,9 @@ def _reject_removed_variables(variables: Mapping[str, str], has_files: bool) -> 
         # Without a configuration file, the TLS variables probably belong to a client.
         if REMOVED_VARIABLES.fullmatch(name) and (has_files or name.endswith("_FILE")):
             raise OptionError(
-                f"{name} is not supported, as in RabbitMQ's container image; unset it, and use "
-                "the corresponding key in rabbitmq.conf, or pass --bitnami for Bitnami's image"
+                f"{name} is not supported, as in RabbitMQ's container image since 3.9; unset it, "
+                "and use the corresponding key in rabbitmq.conf, or pass --bitnami for Bitnami's "
+                "image"
             )
 
 
@@ -145,7 +148,10 @@ def _override_default_user(
         sources.entries.setdefault("default_pass", empty)
 
 
-def _read_files(sources: Sources, path: Path, environment: Mapping[str, str]) -> None:
+def _read_files(
+    sources: Sources, path: Path, environment: Mapping[str, str], shown: Callable[[str], str]
+) -> None:
+    """Read the settings. `shown` converts a temporary copy's path to the container's."""
     directory = sources.directory
     assert directory is not None
     sources.variables = variables = _variables(directory, environment)
@@ -169,12 +175,12 @@ def _read_files(sources: Sources, path: Path, environment: Mapping[str, str]) ->
         files = files if main is None else [main, *files]
     entries: dict[str, Entry] = {}
     for file in filterfalse(directory.skips, files):
-        entries |= parse(_read(directory.use(file)), str(file))
+        entries |= parse(_read(directory.use(file)), shown(str(file)))
     substitute(entries, environment)
     sources.entries |= entries
     if (advanced is main or os.path.lexists(advanced)) and not directory.skips(advanced):
-        settings = erlang.read_file(_read(directory.use(advanced)), str(advanced))
-        _overlay(sources, settings, str(advanced), [])
+        settings = erlang.read_file(_read(directory.use(advanced)), shown(str(advanced)))
+        _overlay(sources, settings, shown(str(advanced)), [])
     else:
         _note_missing_file(sources, "RABBITMQ_ADVANCED_CONFIG_FILE")
 
