@@ -10,6 +10,8 @@ function resultText({ count: done, left = [], targets = [] }, pastTense) {
   return `${count(done, "message")} ${pastTense}${queues && `: ${queues}`}.${rest ? ` Not ${pastTense}: ${rest}.` : ""}`;
 }
 
+const allOf = (number) => `${number === 1 ? "" : "all "}${count(number, "message")}`;
+
 export class MessageActions {
   // `apiPath` is the queue's, and `changed()` is called after an action.
   constructor(page, queue, apiPath, changed) {
@@ -24,7 +26,7 @@ export class MessageActions {
     const movable = (queue) => queue.messages_ready + (queue.messages_dlx ?? 0);
     const ask = async () => {
       const numbers = this.selected.size ? [...this.selected] : undefined;
-      const amount = numbers ? count(numbers.length, "message") : `all ${count(movable(await call("GET", this.apiPath)), "message")}`;
+      const amount = numbers ? count(numbers.length, "message") : allOf(movable(await call("GET", this.apiPath)));
       if (!document.querySelector("dialog[open]")) await question(amount, numbers); // ignore a double click
     };
     return button(title, () => ask().catch((error) => this.page.notify(error.message, "bad")), kind);
