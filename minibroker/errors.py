@@ -101,7 +101,7 @@ class AMQPError(MiniBrokerError):
     reply_code: ClassVar[int] = 0
     reply_name: ClassVar[str] = ""
     _is_passive = False
-    """Whether the error only answers a passive declaration of an object that does not exist."""
+    """Whether the error answers a declaration that only checks an object, so it is expected."""
     _refused_exchange: str | None = None
     """The exchange of the message that the error refused, if there is such a message."""
 

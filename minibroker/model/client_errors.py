@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from .naming import storable_text
 
 ErrorKind: TypeAlias = Literal["login", "connection", "channel", "passive"]
-"""`passive` is the 404 for a passive declaration, with which clients test for an object."""
+"""`passive` is the expected answer to a declaration with which a client checks an object."""
 MAX_GROUPS = 100
 """The number of groups per kind, so that frequent errors of one kind evict no other kind."""
 

@@ -94,6 +94,8 @@ class Connection:
         """Whether consumers time out only if a consumer timeout is configured explicitly."""
         self._marks_jobs = False
         """Whether the client reports the role of each publish; see `common.jobs`."""
+        self._probes_queues = False
+        """Whether the client handles a rejected queue declaration as an ordinary answer."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
         self._delivery_index = DeliveryIndex(_index_key, enabled=False)

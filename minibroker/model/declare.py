@@ -187,14 +187,18 @@ class Declarations:
             self._apply_default_queue_type(declaration)
         if not declaration.server_named:
             _check_not_reserved("queue", name)  # even if the queue exists, as in RabbitMQ
-        connection.access.check("configure", "queue", name)
         current = self.vhost.queues.get(name)
-        self.vhost.broker.churn.queue_declared += 1
-        if current is None:
-            return self._create_queue(declaration, connection)
-        if current.owner is not (connection if declaration.exclusive else None):
-            raise self._locked_error(name)
-        check_equivalent_queue(current.declaration, declaration, self.vhost.profile)
+        try:
+            connection.access.check("configure", "queue", name)
+            self.vhost.broker.churn.queue_declared += 1
+            if current is None:
+                return self._create_queue(declaration, connection)
+            if current.owner is not (connection if declaration.exclusive else None):
+                raise self._locked_error(name)
+            check_equivalent_queue(current.declaration, declaration, self.vhost.profile)
+        except (AccessRefused, PreconditionFailed) as error:
+            error._is_passive = connection._probes_queues and current is not None
+            raise
         return _touch_on_declare(current)
 
     def _apply_default_queue_type(self, declaration: QueueDeclaration) -> None:

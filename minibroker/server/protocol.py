@@ -18,7 +18,12 @@ from ..errors import AMQPError, ConnectionForced, ResourceError
 from ..model.client_errors import Client, client_name
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
-from ..wire.amqp.constants import BLOCKED_DETAIL, MARKS_JOBS, NO_DEFAULT_CONSUMER_TIMEOUT
+from ..wire.amqp.constants import (
+    BLOCKED_DETAIL,
+    MARKS_JOBS,
+    NO_DEFAULT_CONSUMER_TIMEOUT,
+    PROBES_QUEUES,
+)
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
@@ -290,6 +295,7 @@ class ServerConnection(AbstractServerConnection):
         if isinstance(announced := properties.get("capabilities"), dict):
             model.waives_default_timeout = announced.get(NO_DEFAULT_CONSUMER_TIMEOUT) is True
             model._marks_jobs = announced.get(MARKS_JOBS) is True
+            model._probes_queues = announced.get(PROBES_QUEUES) is True
             self.accepts_detail = announced.get(BLOCKED_DETAIL) is True
         self._deadline.clear()
         self.owner.log("connected", user=self.user, vhost=vhost)

@@ -11,7 +11,12 @@ from typing import Any
 
 from minibroker.version import __version__
 from minibroker.wire.amqp import encode_table
-from minibroker.wire.amqp.constants import BLOCKED_DETAIL, MARKS_JOBS, NO_DEFAULT_CONSUMER_TIMEOUT
+from minibroker.wire.amqp.constants import (
+    BLOCKED_DETAIL,
+    MARKS_JOBS,
+    NO_DEFAULT_CONSUMER_TIMEOUT,
+    PROBES_QUEUES,
+)
 
 from ..exceptions import AccessRefused
 from ..transport.base import Address
@@ -31,8 +36,11 @@ CAPABILITIES = (
 def client_properties(address: Address) -> dict[str, Any]:
     """Return the client properties for the handshake, including the `client_properties` option."""
     name = address.options.get("connection_name")
-    is_embedded_worker = address.is_shared_directory and address.options.get("runs_jobs")
-    capabilities = (*CAPABILITIES, *([NO_DEFAULT_CONSUMER_TIMEOUT] if is_embedded_worker else []))
+    capabilities = list(CAPABILITIES)
+    if address.options.get("runs_jobs"):
+        capabilities.append(PROBES_QUEUES)
+        if address.is_shared_directory:
+            capabilities.append(NO_DEFAULT_CONSUMER_TIMEOUT)
     return {
         "product": "MiniBroker client",
         "version": __version__,

@@ -55,6 +55,7 @@ class ModelConnection:
         """
         self.inner = inner
         inner._marks_jobs = True
+        inner._probes_queues = bool(address.options.get("runs_jobs"))
         self._release = release
         self._write_out = write_out
         self._on_blocked = address.options.get("on_blocked")

@@ -9,7 +9,7 @@ const KINDS = {
   login: ["failed login", "warn"],
   connection: ["connection error", "warn"],
   channel: ["channel error", "warn"],
-  passive: ["existence check", null, "A passive declaration found nothing, which many clients expect"],
+  passive: ["existence check", null, "The client only checked a queue or an exchange, and expects this answer"],
 };
 
 export const errorsUrl = (kind) => `#/errors?${new URLSearchParams({ kind })}`;

@@ -14,6 +14,8 @@ PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 """The first bytes that an AMQP 0-9-1 client sends."""
 HEARTBEAT_FRAME = b"\x08\x00\x00\x00\x00\x00\x00\xce"
 
+PROBES_QUEUES = "minibroker.probes_queues"
+"""The capability of a client that declares a queue to learn its arguments, and expects errors."""
 NO_DEFAULT_CONSUMER_TIMEOUT = "minibroker.no_default_consumer_timeout"
 """The capability of a client that keeps deliveries unacked on purpose, as Celery does for ETAs."""
 MARKS_JOBS = "minibroker.marks_jobs"
