@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ...common.userfiles import read_text
 from ..option_table import OptionError
+from ..rabbitmqadmin.container_view import ContainerView
 from . import bitnami, erlang
 from .bitnami import BitnamiVariables
 from .directory import Directory
@@ -35,8 +36,6 @@ ERLANG_ARGUMENTS = (
 FILE_VARIABLES = ("RABBITMQ_CONFIG_FILE", "RABBITMQ_CONFIG_FILES", "RABBITMQ_ADVANCED_CONFIG_FILE")
 BITNAMI_ADDITIONS = "custom.conf"
 """The file whose keys Bitnami's image adds to those from its variables."""
-CONTAINER_VARIABLE = "_MINIBROKER_CONTAINER"
-"""As in `container_view`, which a broker without a set-up does not import."""
 _PATH_KEY = re.compile(r"(load_definitions|local\.path|certfile|keyfile)$")
 _ASSIGNMENT = re.compile(
     r"""^[ \t]*+(?:export[ \t]++)?(?:RABBITMQ_)?(\w++)=
@@ -71,17 +70,11 @@ def read_sources(
         OSError: A file cannot be read.
         OptionError: A file is invalid, or restricts access in a form that MiniBroker cannot read.
     """
-    original: Callable[[str], str] = str
-    local_path: Callable[[str], str] = str
-    has_scripts = False
-    if CONTAINER_VARIABLE in environment:
-        from ..rabbitmqadmin.container_view import ContainerView  # noqa: PLC0415 -- optional
-
-        view = ContainerView.current(environment)
-        original, local_path, has_scripts = view.original, view.local_path, view.has_scripts
-        others = {key: it for key, it in view.variables.items() if not key.startswith("RABBITMQ_")}
-        environment = {key: original(it) for key, it in {**others, **environment}.items()}
-    directory = None if path is None else Directory(Path(path), local_path, has_scripts)
+    view = ContainerView.current(environment)
+    original, local_path = view.original, view.local_path
+    others = {key: it for key, it in view.variables.items() if not key.startswith("RABBITMQ_")}
+    environment = {key: original(it) for key, it in {**others, **environment}.items()}
+    directory = None if path is None else Directory(Path(path), local_path, view.has_scripts)
     sources = Sources(directory=directory)
 
     def locate(name: str) -> Path:
