@@ -70,7 +70,8 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> ServeCo
         elif environment.get(variable):
             raw[option.name] = _Raw(_split(option, environment[variable]), variable)
     values = _parse_all(raw)
-    origins = {name: raw[name].origin if name in raw else "default" for name in KNOWN}
+    origins: dict[str, Origin] = dict.fromkeys(KNOWN, "default")
+    origins |= {name: each.origin for name, each in raw.items()}
     listeners = _listeners(ListenerOptions(values, origins, rabbitmq.enabled), listen, rabbitmq)
     if values["web-mqtt"] is None and origins[WEB_MQTT.option] == "rabbitmq":
         values["web-mqtt"] = not management_bypasses_web_mqtt_port(listeners)

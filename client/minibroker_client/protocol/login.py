@@ -36,7 +36,7 @@ CAPABILITIES = (
 def client_properties(address: Address) -> dict[str, Any]:
     """Return the client properties for the handshake, including the `client_properties` option."""
     name = address.options.get("connection_name")
-    capabilities = list(CAPABILITIES)
+    capabilities = list[str](CAPABILITIES)
     if address.options.get("runs_jobs"):
         capabilities.append(PROBES_QUEUES)
         if address.is_shared_directory:

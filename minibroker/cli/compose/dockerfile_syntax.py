@@ -48,7 +48,8 @@ def instructions(text: str) -> Iterator[Instruction]:
         parts = [first]
         while parts[-1].endswith(escape):
             parts[-1:] = parts[-1][:-1], next(code, (0, ""))[1]
-        keyword, rest, *_ = *"".join(parts).split(None, 1), "", ""
+        words: list[str] = [*"".join(parts).split(None, 1), "", ""]
+        keyword, rest = words[:2]
         start = flags.end() if (flags := _FLAGS.match(rest)) else 0
         found = Instruction(number, keyword.upper(), rest[:start].split(), rest[start:].strip())
         has_heredocs = found.keyword in {"RUN", "COPY", "ADD"}

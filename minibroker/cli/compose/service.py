@@ -142,7 +142,7 @@ class Service:
             words = ["curl", *words]
         while words and _IMAGE_ENTRYPOINT.fullmatch(words[0]) and not self._own_program(words[0]):
             words = words[1:]
-        if program := words and self._own_program(words[0]):
+        if words and (program := self._own_program(words[0])):
             return program, *words[1:]
         return () if _PLAIN_SERVER.fullmatch(" ".join(words).strip()) else tuple(words)
 
