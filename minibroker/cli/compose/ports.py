@@ -6,13 +6,12 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from ...server.protocols import PROTOCOLS
 from .section import Section
 
 NEVER_SERVED = {4369, 25672, *range(35672, 35683), 5551, 5552, 61613, 61614, 15670, 15674}
 """The default ports of Erlang distribution, the stream protocol and STOMP."""
-OPTION_PORTS = {
-    "port": 5672, "management": 15672, "metrics": 15692, "mqtt": 1883, "web_mqtt_port": 15675,
-}  # fmt: skip
+OPTION_PORTS = {each.option.replace("-", "_"): each.port for each in PROTOCOLS}
 """The options that replace a listener, and the listener's usual port in a container."""
 MAX_RANGE = 1000
 _SHORT_SYNTAX = re.compile(r"(?:(?:(.*):)?([^:]*):)?([^:/]*)(?:/(\w+))?")

@@ -17,7 +17,7 @@ from ...common.text_values import split_commas
 from ...common.userfiles import expand_home, parse_toml, read_text
 from ...model.profile import profile_for_version
 from ..container import Container, Script
-from ..option_table import OptionError
+from ..option_table import OPTIONS, OptionError
 from .filesystem import CONFIG, ENABLED_PLUGINS
 from .images import BITNAMI_SCRIPTS
 from .masking import shown_command, shown_variable
@@ -26,6 +26,8 @@ from .project import Project
 from .selection import Services
 from .service import USED_KEYS, Service
 from .text_files import shown
+
+_REPEATABLE = {each.key for each in OPTIONS if each.repeatable}
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +75,7 @@ class _Translator:
         """Return the values of an option from the command line, the environment or a TOML file."""
         value = self._given.get(key)
         if value is None and (value := self._environment.get(f"MINIBROKER_{key.upper()}") or None):
-            value = split_commas(value) if key in {"map_port", "mqtt"} else value
+            value = split_commas(value) if key in _REPEATABLE else value
         value = self._toml.get(key, []) if value is None else value
         return [str(each) for each in (value if isinstance(value, list) else [value])]
 

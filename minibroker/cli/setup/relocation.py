@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 
+from ...server.protocols import PROTOCOLS
 from ..option_table import OptionError
 from ..rabbitmq_tools.launchers import TOOLS
 from ..rabbitmqadmin.container_view import ContainerView
@@ -35,7 +36,12 @@ _BEFORE_HOST = r"""
     | (?: (?i:(?<!v)(?<!virtual_)host(?:name)?)(?:=|:-) | --host(?:name)?[ ] | [ ]-H[ ]
         | nc[ ]-\w+[ ] ) ["']?"""
 _PORT_SETTING = r"""(?i:(?:\b|_)port)(?:=|:-)["']?|--port[ ]"""
-_DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671, "mqtt": 1883, "mqtts": 8883}
+_DEFAULT_PORTS = {
+    scheme: port
+    for each in PROTOCOLS
+    if not each.is_http
+    for scheme, port in ((each.name, each.port), (f"{each.name}s", each.tls_port))
+}
 _WITHOUT_EFFECT = {"", "echo", "printf", "[", "[[", "test", "local", "readonly", "declare"}
 """The commands that pass an address to no other program."""
 _CONTEXT = 100
