@@ -14,6 +14,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
+from .cli.container import BITNAMI_CONFIGS, CONFIG
 from .cli.rabbitmq_tools.launchers import tool_command
 from .cli.server_process import ServerProcess
 from .management.hosted_app import ensure_installed
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 __all__ = ["ExecResult", "RabbitMqContainer"]
 
 HOST = "127.0.0.1"
-CONFIG_DIRECTORIES = "/etc/rabbitmq", "/bitnami/rabbitmq/conf", "/opt/bitnami/rabbitmq/etc/rabbitmq"
+CONFIG_DIRECTORIES = CONFIG, *BITNAMI_CONFIGS
 DATA_DIRECTORIES = re.compile(r"/var/lib/rabbitmq(/.*)?|/bitnami(/rabbitmq(/mnesia)?)?")
 TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins", "rabbitmqadmin")
 

@@ -6,6 +6,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
+CONFIG = "/etc/rabbitmq"
+BITNAMI_CONFIGS = "/opt/bitnami/rabbitmq/etc/rabbitmq", "/bitnami/rabbitmq/conf"
+"""The directories that Bitnami's image uses in place of `CONFIG`. The last one wins."""
+
 
 @dataclass(frozen=True, slots=True)
 class Mount:

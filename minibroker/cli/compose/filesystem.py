@@ -6,10 +6,9 @@ import os
 import posixpath
 from pathlib import Path
 
-from ..container import Mount
+from ..container import CONFIG, Mount
 from .text_files import MAX_LENGTH
 
-CONFIG = "/etc/rabbitmq"
 ENABLED_PLUGINS = f"{CONFIG}/enabled_plugins"
 
 

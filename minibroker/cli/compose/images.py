@@ -10,13 +10,12 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from ...server.protocols import MANAGEMENT, METRICS
+from ..container import BITNAMI_CONFIGS, CONFIG
 from ..rabbitmq_conf.plugins import plugin_names
-from .filesystem import CONFIG, ENABLED_PLUGINS, FileSystem, is_within
+from .filesystem import ENABLED_PLUGINS, FileSystem, is_within
 
-MANAGEMENT, PROMETHEUS = "rabbitmq_management", "rabbitmq_prometheus"
 DEFAULTS = f"{CONFIG}/conf.d/10-defaults.conf"
-BITNAMI_CONFIG = ("/opt/bitnami/rabbitmq/etc/rabbitmq", "/bitnami/rabbitmq/conf")
-"""The directories from which Bitnami's image takes its configuration. The last one wins."""
 BITNAMI_SCRIPTS = {
     "/opt/bitnami/scripts/rabbitmq/entrypoint.sh": b'#!/bin/sh\nexec "$@"\n',
     "/opt/bitnami/scripts/rabbitmq/run.sh": b"#!/bin/sh\nexec rabbitmq-server\n",
@@ -59,7 +58,8 @@ class Image:
         if self.flavour in {"official", "masstransit"}:
             self.files.mount(b"loopback_users.guest = false\n", DEFAULTS)
             has_management = "management" in self.tag or self.flavour == "masstransit"
-            self.set_plugins([MANAGEMENT, PROMETHEUS] if has_management else [PROMETHEUS])
+            services = [MANAGEMENT, METRICS] if has_management else [METRICS]
+            self.set_plugins(each.plugin for each in services)
 
     @property
     def is_rabbitmq(self) -> bool:
@@ -69,7 +69,7 @@ class Image:
     def plugins(self) -> list[str]:
         """Return the enabled plugins. Without a list, return the broker's defaults."""
         text = self.files.read(ENABLED_PLUGINS)
-        return plugin_names(text) if text else [MANAGEMENT, PROMETHEUS]
+        return plugin_names(text) if text else [MANAGEMENT.plugin, METRICS.plugin]
 
     def set_plugins(self, names: Iterable[str]) -> None:
         """Replace the list of enabled plugins."""
@@ -78,7 +78,7 @@ class Image:
     def apply_entry_script(self) -> None:
         """Make the changes that the image's own entry script makes before RabbitMQ starts."""
         if self.flavour == "bitnami":
-            for directory in BITNAMI_CONFIG:
+            for directory in BITNAMI_CONFIGS:
                 for each in self.files.mounts():
                     if is_within(each.target, directory):
                         self.files.copy(each.source, CONFIG + each.target.removeprefix(directory))
@@ -96,5 +96,7 @@ class Image:
         has_file = any(files.find(f"{CONFIG}/rabbitmq.{each}") for each in ("conf", "config"))
         if has_file and not any(name.startswith("RABBITMQ_DEFAULT_") for name in variables):
             files.remove(DEFAULTS)
-        elif MANAGEMENT in self.plugins() and files.read(path := f"{CONFIG}/definitions.json"):
+        elif MANAGEMENT.plugin in self.plugins() and files.read(
+            path := f"{CONFIG}/definitions.json"
+        ):
             files.mount(defaults + f"load_definitions = {path}\n".encode(), DEFAULTS)

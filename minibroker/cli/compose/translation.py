@@ -16,9 +16,9 @@ from ...common.safe_text import printable
 from ...common.text_values import split_commas
 from ...common.userfiles import expand_home, parse_toml, read_text
 from ...model.profile import profile_for_version
-from ..container import Container, Script
+from ..container import CONFIG, Container, Script
 from ..option_table import OPTIONS, OptionError
-from .filesystem import CONFIG, ENABLED_PLUGINS
+from .filesystem import ENABLED_PLUGINS
 from .images import BITNAMI_SCRIPTS
 from .masking import shown_command, shown_variable
 from .ports import port_mappings

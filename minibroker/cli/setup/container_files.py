@@ -16,11 +16,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
-from ..container import Mount
+from ..container import BITNAMI_CONFIGS, CONFIG, Mount
 
-CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
-BITNAMI_CONFIGS = "/opt/bitnami/rabbitmq/etc/rabbitmq", "/bitnami/rabbitmq/conf"
-"""The directories that are the same as `CONFIG`."""
+DATA, LOGS = "/var/lib/rabbitmq", "/var/log/rabbitmq"
 STANDARD_PATHS = CONFIG, DATA, LOGS, "/opt/bitnami/rabbitmq", "/bitnami/rabbitmq"
 BUDGET, FILE_COST = 64 << 20, 64 << 10
 """The bytes that are copied for a directory, and the bytes that each entry counts in addition."""

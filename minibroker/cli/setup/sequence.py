@@ -8,12 +8,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from ..container import Container, Script
+from ..container import CONFIG, Container, Script
 from ..option_table import OptionError
 from ..options import collect, is_own_file
 from ..rabbitmqadmin.container_view import BROKER_FILE
 from ..server_process import ServerHost
-from .container_files import CONFIG, DATA
+from .container_files import DATA
 from .init_script import InitScript
 from .local_container import HOST_VARIABLES, LocalContainer
 from .run_broker import RunBroker
