@@ -149,6 +149,7 @@ def test_errors_and_suggested_commands_have_no_password(tmp_path, capsys, line):
     if name.startswith("rabbitmq"):
         assert tool(name, arguments, str(tmp_path), os.getpid())
     (script,) = parse_scripts([f"{line}; false"])
-    given = vars(make_parser().parse_args(["run", "--user=a:hunter2", "--init", line]))
+    secrets = "--user=a:hunter2", "--tls-password=hunter2", "--anonymous-password=hunter2"
+    given = vars(make_parser().parse_args(["run", *secrets, "--init", line]))
     suggested = "" if "add_usr" in line else _command_for(given, ["true"], "case")
     assert "hunter2" not in f"{capsys.readouterr()} {script.name} {suggested}"

@@ -20,7 +20,7 @@ from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
-from ..option_table import OptionError
+from ..option_table import OPTIONS, OptionError
 from ..setup import setup_options
 from ..setup.option_values import concealed
 from ..setup.run_broker import report, serve_options
@@ -104,7 +104,8 @@ def _conclude(
 
 
 def _without_password(option: str) -> str:
-    return re.sub(r"(?s)^(--user=[^:]*:).*", r"\1***", option)
+    secret = "|".join(each.name for each in OPTIONS if each.secret)
+    return re.sub(rf"(?s)^(--user=[^:]*:|--(?:{secret})=).*", r"\1***", option)
 
 
 def _command_for(given: Mapping[str, Any], line: Sequence[str], case: str) -> str:
