@@ -38,8 +38,8 @@ def rabbitmq_command(name: str = "rabbitmq-server", version: str = VERSION) -> P
 class RabbitMQServer(AmqpServer):
     """A node with the given plugins and its own Erlang port mapper (epmd).
 
-    The management, Prometheus and MQTT plugins listen on `api_port`, `metrics_port` and
-    `mqtt_port`. A `rabbitmq.conf` that is already in the directory replaces these settings.
+    The plugins listen on `api_port`, `metrics_port`, `mqtt_port`, `stomp_port` and
+    `web_stomp_port`. A `rabbitmq.conf` that is already in the directory replaces these settings.
     The HTTP API's statistics are updated every `statistics_interval` milliseconds.
     """
 
@@ -57,7 +57,7 @@ class RabbitMQServer(AmqpServer):
         self.plugins = plugins
         self._statistics_interval = statistics_interval
         self.port, self.api_port, self.metrics_port, self.mqtt_port = free_ports(4)
-        self._node_port, self._mapper_port = free_ports(2)
+        self.stomp_port, self.web_stomp_port, self._node_port, self._mapper_port = free_ports(4)
         self._mapper: ServerProcess | None = None
 
     @property
@@ -114,6 +114,10 @@ class RabbitMQServer(AmqpServer):
                 f"prometheus.tcp.ip = {self.host}\nprometheus.tcp.port = {self.metrics_port}\n"
             ),
             "rabbitmq_mqtt": f"mqtt.listeners.tcp.1 = {self.host}:{self.mqtt_port}\n",
+            "rabbitmq_stomp": f"stomp.listeners.tcp.1 = {self.host}:{self.stomp_port}\n",
+            "rabbitmq_web_stomp": (
+                f"web_stomp.tcp.ip = {self.host}\nweb_stomp.tcp.port = {self.web_stomp_port}\n"
+            ),
         }
         settings = "".join(by_plugin.get(plugin, "") for plugin in self.plugins)
         file = self.directory / "rabbitmq.conf"
