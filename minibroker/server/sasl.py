@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..errors import AccessRefused, SyntaxInvalid
 from ..wire.amqp import decode_table
@@ -51,6 +51,8 @@ class Peer:
     writes: int = 0
     via_directory: bool = False
     """Whether the client has proved that it may write the broker's data directory."""
+    credentials: tuple[str, bytes] | None = field(default=None, repr=False)
+    """The user name and password in a WebSocket's `Authorization` header, if they apply."""
 
     def __str__(self) -> str:
         if self.address is None or self.own_address is None:

@@ -12,8 +12,9 @@ RANGES = {
     "heartbeat": (0, 0xFFFF),
     "frame_max": (8192, 1 << 31),
     "native_frame_max": (8192, 1 << 31),
+    "stomp_max_frame_size": (1, 1 << 31),
 }
-"""The minimum and maximum of each value that is negotiated with clients."""
+"""The minimum and maximum of each limit of a protocol."""
 MECHANISMS = ("PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS")
 """The supported SASL mechanisms."""
 TLS_VERSIONS = ("1.2", "1.3")
@@ -56,6 +57,20 @@ class ServerSettings:
             `http://localhost:4200`. `*` allows every origin.
         cors_max_age: Seconds for which a browser may cache the response to a preflight request.
             `None` leaves that to the browser.
+        stomp_anonymous_user: The user for STOMP clients without a `login` header. An empty string
+            rejects such clients.
+        stomp_anonymous_password: The password with which such clients log in. `None` applies the
+            rule of `anonymous_password`.
+        stomp_cert_login: Whether a STOMP client without a `login` header is logged in with its
+            certificate.
+        stomp_vhost: The virtual host of STOMP clients without a `host` header.
+        stomp_exchange: The exchange of STOMP's `/topic/` destinations.
+        stomp_implicit_connect: Whether a STOMP client may omit `CONNECT`, to log in anonymously.
+        stomp_nack_requeue: Whether a `NACK` without a `requeue` header requeues.
+        stomp_max_frame_size: Maximum size in bytes of a STOMP frame from a client.
+        web_stomp_binary: Whether STOMP over WebSocket sends only binary messages. Otherwise a frame
+            is a text message if it is valid UTF-8.
+        web_stomp_http_auth: Whether a WebSocket's `Authorization` header logs its STOMP client in.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -101,6 +116,26 @@ class ServerSettings:
     """The origins whose web pages may call the HTTP API; `*` allows every origin."""
     cors_max_age: int | None = 1800
     """Seconds for which a browser may cache a preflight response; `None` sets no time."""
+    stomp_anonymous_user: str = GUEST
+    """The user for STOMP clients without a `login` header; empty rejects such clients."""
+    stomp_anonymous_password: str | None = field(default=None, repr=False)
+    """The password of such clients; `None` applies the rule of `anonymous_password`."""
+    stomp_cert_login: bool = True
+    """Whether a STOMP client without a `login` header is logged in with its certificate."""
+    stomp_vhost: str = "/"
+    """The virtual host of STOMP clients without a `host` header."""
+    stomp_exchange: str = "amq.topic"
+    """The exchange of STOMP's `/topic/` destinations."""
+    stomp_implicit_connect: bool = False
+    """Whether a STOMP client may omit `CONNECT`, to log in anonymously."""
+    stomp_nack_requeue: bool = True
+    """Whether a `NACK` without a `requeue` header requeues."""
+    stomp_max_frame_size: int = 4 << 20
+    """Maximum size in bytes of a STOMP frame from a client."""
+    web_stomp_binary: bool = False
+    """Whether STOMP over WebSocket sends only binary messages."""
+    web_stomp_http_auth: bool = False
+    """Whether a WebSocket's `Authorization` header logs its STOMP client in."""
 
     def __post_init__(self) -> None:
         for name, (minimum, maximum) in RANGES.items():
