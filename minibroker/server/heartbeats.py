@@ -38,22 +38,30 @@ class Heartbeats:
         self._sending = timers.new(self._check_sent)
         self._receiving = timers.new(self._check_received)
         self._half_interval = 0
+        """Milliseconds between checks of the output; 0 if the server sends no heartbeats."""
+        self._input_interval = 0
         self._silent_intervals = 0
 
-    def start(self, now: int, interval: int) -> None:
-        """Start both timers. `now` is in milliseconds, `interval` in seconds; 0 disables them."""
+    def start(self, now: int, interval: int, sending: int | None = None) -> None:
+        """Start both timers. `now` is in milliseconds, `interval` in seconds; 0 disables them.
+
+        `sending` replaces `interval` for the server's own heartbeats.
+        """
         self.interval = interval
-        if interval:
-            self._half_interval = interval * 500
+        self._half_interval = 500 * (interval if sending is None else sending)
+        if self._half_interval:
             self._sending.set(now + self._half_interval)
-            self._receiving.set(now + 2 * self._half_interval)
+        self._watch_input(now, interval * 1000)
 
     def start_keep_alive(self, now: int, interval: int) -> None:
         """Monitor input only, with MQTT's timeout of one and a half intervals."""
         self.interval = interval
-        if interval:
-            self._half_interval = interval * 375
-            self._receiving.set(now + 2 * self._half_interval)
+        self._watch_input(now, interval * 750)
+
+    def _watch_input(self, now: int, milliseconds: int) -> None:
+        self._input_interval = milliseconds
+        if milliseconds:
+            self._receiving.set(now + milliseconds)
 
     def stop(self) -> None:
         """Cancel both timers."""
@@ -72,4 +80,4 @@ class Heartbeats:
         if self._silent_intervals >= MAX_SILENT_INTERVALS:
             self._on_timeout()
         else:
-            self._receiving.set(now + 2 * self._half_interval)
+            self._receiving.set(now + self._input_interval)

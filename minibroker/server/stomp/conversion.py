@@ -1,0 +1,160 @@
+"""Converts STOMP headers to message properties and AMQP arguments, and properties to headers."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+
+from ...wire.amqp import encode_properties_cached
+from ...wire.amqp.encoded_properties import for_reading
+from ...wire.amqp.table import timestamp_of
+from ...wire.fields import FieldValue, Table, short
+from ...wire.properties import PERSISTENT, STREAM_OFFSET, Properties
+from ...wire.stomp import Headers, STOMPError, encode_text
+from ...wire.typed_values import Long, RawLongString
+
+TEMP_QUEUE, REPLY_QUEUE = "/temp-queue/", "/reply-queue/"
+BOOLEANS = {"true": True, "True": True, "false": False, "False": False}
+_PROPERTY_HEADERS = frozenset({
+    "destination", "content-type", "content-encoding", "persistent", "priority", "correlation-id",
+    "reply-to", "expiration", "amqp-message-id", "timestamp", "type", "user-id", "app-id",
+})  # fmt: skip
+_DESTINATION_PREFIXES = "/exchange", "/topic", "/queue", "/amq/queue", REPLY_QUEUE
+_TEXT_ARGUMENTS = "x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age", "x-queue-type"
+_INTEGER_ARGUMENTS = (
+    "x-expires", "x-max-length", "x-max-length-bytes", "x-max-priority", "x-message-ttl",
+    "x-stream-filter-size-bytes", "x-stream-max-segment-size-bytes",
+)  # fmt: skip
+_INTEGER = re.compile(r" *[+-]?[0-9]{1,19} *")
+_MAX_LONG = (1 << 63) - 1
+
+
+def invalid_value(name: str, value: str, expected: str) -> STOMPError:
+    """Return the error for a header's value. RabbitMQ uses the same summary, without details."""
+    detail = f"The header '{name}' must be {expected}, not {short.repr(value)}"
+    return STOMPError("Processing error", detail)
+
+
+def integer(name: str, value: str, least: int = -_MAX_LONG, most: int = _MAX_LONG) -> int:
+    """Parse the value of the header `name`. Raises `STOMPError`."""
+    if _INTEGER.fullmatch(value) and least <= (number := int(value)) <= most:
+        return number
+    bounds = f" from {least} to {most}" if most < _MAX_LONG else f" of at least {least}"
+    raise invalid_value(name, value, f"an integer{bounds if least > -_MAX_LONG else ''}")
+
+
+def _field(value: str) -> str | RawLongString:
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        return RawLongString(encode_text(value))
+    return value
+
+
+def _text(name: str, value: str) -> str:
+    if _field(value) is not value:
+        raise invalid_value(name, value, "UTF-8")
+    return value
+
+
+def to_properties(headers: Headers) -> Properties:
+    """Return the validated properties for the headers of a `SEND`. Raises `STOMPError`."""
+    get = headers.get
+    priority, timestamp = get("priority"), get("timestamp")
+    table = {name: value for name, value in headers.items() if name not in _PROPERTY_HEADERS}
+    properties = Properties(
+        get("content-type"),
+        get("content-encoding"),
+        table,
+        PERSISTENT if get("persistent") in ("true", "True") else None,
+        None if priority is None else integer("priority", priority, 0, 255),
+        get("correlation-id"),
+        get("reply-to"),
+        get("expiration"),
+        get("amqp-message-id"),
+        None if timestamp is None else timestamp_of(integer("timestamp", timestamp, 0)),
+        get("type"),
+        get("user-id"),
+        get("app-id"),
+    )
+    if not properties.is_plain():
+        properties.headers = {name: _field(value) for name, value in table.items()}
+        try:
+            encode_properties_cached(properties)
+        except ValueError as error:
+            raise STOMPError("Invalid header", str(error)) from None
+    properties.checked = True
+    return properties
+
+
+def to_headers(properties: Properties) -> list[tuple[str, str]]:
+    """Return the headers of a `MESSAGE` for a message's properties.
+
+    As on RabbitMQ, only strings and signed integers of 32 or 64 bits pass from the header table.
+    """
+    properties = for_reading(properties)
+    headers: list[tuple[str, str]] = []
+    for name, value in properties.headers.items() if properties.headers else ():
+        if name == "content-length":
+            continue
+        if isinstance(value, str):
+            headers.append((name, value))
+        elif type(value) in (int, Long):
+            headers.append((name, str(value)))
+        elif type(value) is RawLongString:
+            headers.append((name, value.decode(errors="surrogateescape")))
+    reply_to, time = properties.reply_to, properties.timestamp
+    if reply_to is not None and not reply_to.startswith(_DESTINATION_PREFIXES):
+        reply_to = f"{REPLY_QUEUE}{reply_to}"
+    for name, value in (
+        ("app-id", properties.app_id),
+        ("user-id", properties.user_id),
+        ("type", properties.type),
+        ("timestamp", int(time.timestamp()) if isinstance(time, datetime) else time),
+        ("amqp-message-id", properties.message_id),
+        ("expiration", properties.expiration),
+        ("reply-to", reply_to),
+        ("correlation-id", properties.correlation_id),
+        ("priority", properties.priority),
+        (
+            "persistent",
+            "true" if properties.delivery_mode == PERSISTENT else properties.delivery_mode,
+        ),
+        ("content-encoding", properties.content_encoding),
+        ("content-type", properties.content_type),
+    ):
+        if value is not None:
+            headers.append((name, str(value)))
+    return headers
+
+
+def queue_arguments(headers: Headers) -> Table:
+    """Return the arguments of a queue that a frame declares. Raises `STOMPError`."""
+    arguments: dict[str, FieldValue] = {}
+    for name, value in headers.items():
+        if name in _TEXT_ARGUMENTS:
+            arguments[name] = _text(name, value).strip(" ")
+        elif name in _INTEGER_ARGUMENTS:
+            arguments[name] = Long(integer(name, value))
+    return arguments
+
+
+def consumer_arguments(headers: Headers) -> Table:
+    """Return the consumer arguments of a `SUBSCRIBE`. Raises `STOMPError`."""
+    arguments: dict[str, FieldValue] = {}
+    for name, value in headers.items():
+        if name == "x-priority":
+            arguments[name] = integer(name, value)
+        elif name == "x-stream-filter":
+            arguments[name] = _text(name, value).split(",")
+        elif name == "x-stream-match-unfiltered" and value in BOOLEANS:
+            arguments[name] = BOOLEANS[value]
+        elif name == STREAM_OFFSET:
+            kind, _, number = value.partition("=")
+            if value in {"first", "last", "next"}:
+                arguments[name] = value
+            elif kind == "offset":
+                arguments[name] = integer(name, number, 0)
+            elif kind == "timestamp":
+                arguments[name] = timestamp_of(integer(name, number, 0))
+    return arguments
