@@ -361,6 +361,8 @@ class Broker:
         settings: ServerSettings | None = None,
         management: int | None = None,
         mqtt: int | None = None,
+        stomp: int | None = None,
+        web_stomp: int | None = None,
     ) -> HostedServer:
         """Start an AMQP server in a background thread with its own event loop.
 
@@ -372,13 +374,18 @@ class Broker:
                 addresses.
             port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
             unix: The path of a Unix socket to use instead of `host` and `port`.
-            tls: A server-side SSL context for `port` and `mqtt`. See `minibroker.server.tls`.
+            tls: A server-side SSL context for all ports but `management`. See
+                `minibroker.server.tls`.
             settings: Protocol limits, heartbeats and timeouts.
             management: A port on the same host for the web UI and RabbitMQ's HTTP API. 0 picks a
                 free port, which is shown in the server's `management_url`. Requires the
                 `management` extra.
             mqtt: A port on the same host for MQTT clients. 0 picks a free port, which is shown in
                 the server's `mqtt_url`.
+            stomp: A port on the same host for STOMP clients. 0 picks a free port, which is shown in
+                the server's `stomp_url`.
+            web_stomp: A port on the same host for STOMP over WebSocket. 0 picks a free port, which
+                is shown in the server's `web_stomp_url`. Requires the `management` extra.
 
         Returns:
             The running server.
@@ -389,22 +396,30 @@ class Broker:
             ConnectionForced: The broker is closed.
         """
         from ..server.hosting import Address, HostedServer  # noqa: PLC0415 -- loads asyncio
+        from ..server.protocols import MANAGEMENT, MQTT, STOMP, WEB_STOMP  # noqa: PLC0415 -- lazy
 
         self._ensure_open()
-        _warn_of_unused_tls(tls, unix, mqtt, management)
-        server = HostedServer(self, Address(host, port, unix, tls, mqtt), settings)
+        _warn_of_unused_tls(tls, unix, {mqtt, stomp, web_stomp}, management)
+        address = Address(host, port, unix, tls, {MQTT: mqtt, STOMP: stomp})
+        server = HostedServer(self, address, settings)
         self.on_close(server.close)
-        if management is not None:
-            from ..management import serve  # noqa: PLC0415 -- an optional extra
+        try:
+            if management is not None:
+                from ..management import serve  # noqa: PLC0415 -- an optional extra
 
-            try:
-                server._management = serve(self, host, management, settings=settings)
-            except BaseException:
-                server.close()
-                raise
+                server._http[MANAGEMENT] = serve(self, host, management, settings=settings)
+            if web_stomp is not None:
+                from ..management import serve_websocket  # noqa: PLC0415 -- an optional extra
+
+                server._http[WEB_STOMP] = serve_websocket(
+                    self, WEB_STOMP, (host, web_stomp), "/ws", settings, tls
+                )
+        except BaseException:
+            server.close()
+            raise
         return server
 
-    def serve(
+    def serve(  # noqa: PLR0913 -- one parameter per listener setting
         self,
         host: str = "localhost",
         port: int = 0,
@@ -413,6 +428,7 @@ class Broker:
         tls: ssl.SSLContext | None = None,
         settings: ServerSettings | None = None,
         mqtt: int | None = None,
+        stomp: int | None = None,
     ) -> Serving:
         """Start an AMQP server on the application's running event loop.
 
@@ -424,9 +440,10 @@ class Broker:
                 addresses.
             port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
             unix: The path of a Unix socket to use instead of `host` and `port`.
-            tls: A server-side SSL context for `port` and `mqtt`. See `minibroker.server.tls`.
+            tls: A server-side SSL context for all ports. See `minibroker.server.tls`.
             settings: Protocol limits, heartbeats and timeouts.
             mqtt: A port on the same host for MQTT clients. 0 picks a free port.
+            stomp: A port on the same host for STOMP clients. 0 picks a free port.
 
         Returns:
             An object that starts the server when it is awaited or entered with `async with`.
@@ -436,10 +453,11 @@ class Broker:
             ConnectionForced: The broker is closed.
         """
         from ..server.hosting import Address, Serving  # noqa: PLC0415 -- loads asyncio
+        from ..server.protocols import MQTT, STOMP  # noqa: PLC0415 -- only servers need it
 
         self._ensure_open()
-        _warn_of_unused_tls(tls, unix, mqtt)
-        return Serving(self, Address(host, port, unix, tls, mqtt), settings)
+        _warn_of_unused_tls(tls, unix, {mqtt, stomp})
+        return Serving(self, Address(host, port, unix, tls, {MQTT: mqtt, STOMP: stomp}), settings)
 
     def share(
         self, settings: ServerSettings | None = None, *, lock: ServingLock | None = None
@@ -1396,11 +1414,14 @@ def _check_number(name: str, value: object, unit: str) -> None:
 
 
 def _warn_of_unused_tls(
-    tls: ssl.SSLContext | None, unix: str | None, mqtt: int | None, management: int | None = None
+    tls: ssl.SSLContext | None,
+    unix: str | None,
+    other_ports: set[int | None],
+    management: int | None = None,
 ) -> None:
     if tls is None:
         return
-    if unix is not None and mqtt is None:
+    if unix is not None and other_ports == {None}:
         warn_user("tls does not apply to a Unix socket; remove it, or listen on a TCP port")
     if management is not None:
         warn_user(

@@ -53,10 +53,11 @@ _SHARED_LATER_OPTIONS = {
     "--compose", "--compose-scripts", "--no-compose-scripts", "--map-host", "--cors-origins",
     "--cors-max-age",
 }  # fmt: skip
+_STOMP_OPTIONS = {"--stomp", "--stomp-anonymous-user", "--web-stomp-port", "--web-stomp-path"}
 LATER_OPTIONS = {
     "minibroker serve": [
         {"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"},
-        {"--init", "--copy", "--service", *_SHARED_LATER_OPTIONS},
+        {"--init", "--copy", "--service", *_SHARED_LATER_OPTIONS}, _STOMP_OPTIONS,
     ],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},
@@ -64,7 +65,7 @@ LATER_OPTIONS = {
             "--app", "--wait-for", "--explore", "--explore-option", "--reset", "--supervised",
             "--case", "--baseline", "--update-baseline", "--drop-oldest",
         },
-        _SHARED_LATER_OPTIONS,
+        _SHARED_LATER_OPTIONS, _STOMP_OPTIONS,
     ],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],
     "minibroker peek": [{"--from", "--until"}],

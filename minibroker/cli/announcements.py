@@ -30,13 +30,14 @@ def addresses_of(listeners: Listeners, control_url: str | None) -> dict[str, Any
 def ready_lines(config: ServeConfig, addresses: Mapping[str, Any]) -> list[str]:
     """Return the lines for standard output, given the result of `addresses_of`."""
     lines = [f"ready {addresses['url']}"]
-    for service in (each.service for each in _OTHER_MESSAGING):
-        by_port: dict[str, str] = {}
-        for url in addresses[f"{service}_urls"]:
-            by_port.setdefault(url.rpartition(":")[2], url)
-        lines += (f"{service} {url}" for url in by_port.values())
-    # A script that did not pass `--management` expects no such line.
+    # A script that did not pass `--management` expects no line for it.
     origins = [each.origin for each in config.listeners_of(MANAGEMENT)]
-    if addresses["management"] is not None and "default" not in origins:
-        lines.append(f"management {addresses['management']}")
+    for protocol in PROTOCOLS:
+        if protocol in _OTHER_MESSAGING:
+            by_port: dict[str, str] = {}
+            for url in addresses[f"{protocol.service}_urls"]:
+                by_port.setdefault(url.rpartition(":")[2], url)
+            lines += (f"{protocol.service} {url}" for url in by_port.values())
+        elif protocol is MANAGEMENT and addresses["management"] and "default" not in origins:
+            lines.append(f"management {addresses['management']}")
     return lines

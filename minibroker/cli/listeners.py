@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ..broker.broker import Broker
 from ..common.userfiles import check_readable
-from ..management import HostedApp, serve, serve_metrics, serve_web_mqtt
+from ..management import HostedApp, serve, serve_metrics, serve_websocket
 from ..server import Server
 from ..server.protocols import MANAGEMENT, METRICS, ListenerProtocol
 from ..server.sockets import is_loopback
@@ -45,8 +45,8 @@ class Listeners:
     async def open(self, config: ServeConfig, protocol: ListenerProtocol) -> None:
         """Open a protocol's listeners.
 
-        If a default HTTP port or a WebSocket port of a RabbitMQ configuration cannot be used, the
-        reason is logged and the broker runs without it.
+        If a default HTTP port, or an optional or WebSocket port of a RabbitMQ configuration, cannot
+        be used, the reason is logged and the broker runs without it.
 
         Raises:
             OptionError: Another listener cannot be opened.
@@ -59,8 +59,8 @@ class Listeners:
                     cause = error.__context__
                     shown = cause if isinstance(cause, ImportError) else error
                     logger.info("%s endpoint not started: %s", protocol.service, shown)
-                elif protocol.carries and listener.origin == "rabbitmq":
-                    logger.warning("a Web %s listener is off: %s", protocol.carries.title, error)
+                elif (protocol.carries or protocol.is_optional) and listener.origin == "rabbitmq":
+                    logger.warning("a %s listener is off: %s", protocol.short_title, error)
                 else:
                     raise
 
@@ -118,7 +118,7 @@ class Listeners:
             return serve_metrics(
                 broker, *address, per_object=per_object, settings=settings, tls=tls
             )
-        return serve_web_mqtt(broker, *address, path=path, settings=settings, tls=tls)
+        return serve_websocket(broker, protocol, address, path, settings, tls)
 
     def _context(self, options: TLSOptions) -> ssl.SSLContext:
         """Return a TLS context, which `reload` will update. Raises `OptionError`."""

@@ -223,6 +223,7 @@ def _loopback(text: str) -> tuple[str, int]:
 
 
 _PORT = _number(0, 65535)
+parse_frame_size = _number(*RANGES["stomp_max_frame_size"])
 _DEFAULTS = ServerSettings()
 OPTIONS = (
     Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, '
@@ -261,6 +262,11 @@ OPTIONS = (
            "not specify one", _DEFAULTS.mqtt_vhost),
     Option("mqtt-exchange", parse_name, "NAME", "topic exchange that MQTT clients publish and "
            "subscribe to", _DEFAULTS.mqtt_exchange),
+    Option("stomp", _address, "[HOST:]PORT", "also listen for STOMP clients, usually on port "
+           "61613; repeatable; uses TLS if --tls-cert is given", repeatable=True),
+    Option("web-stomp-port", _address_or_none, "[HOST:]PORT", "also accept STOMP over WebSocket, "
+           "usually on port 15674, from web pages of any origin; or none"),
+    Option("web-stomp-path", _non_empty, "PATH", "URL path of the WebSocket on that port", "/ws"),
     Option("management", _address_or_none, "[HOST:]PORT", "address of the web UI and the "
            "RabbitMQ-compatible HTTP API, or none; by default the same host, at --port plus "
            "10000"),
@@ -296,6 +302,9 @@ OPTIONS = (
            "ANONYMOUS; none disables anonymous logins", GUEST),
     Option("mqtt-anonymous-user", _anonymous, "NAME", "user for MQTT clients without credentials; "
            "none rejects such clients", GUEST),
+    Option("stomp-anonymous-user", _anonymous, "NAME", "user for STOMP clients without "
+           "credentials, or none; by default guest, unless another option disables anonymous "
+           "logins"),
     Option("anonymous-password", parse_password, "PASSWORD", "allow anonymous logins only while "
            "their user has this password; by default, only guest's is checked", secret=True),
     Option("auth-mechanisms", _some_of(*MECHANISMS), "NAMES", "comma-separated SASL mechanisms "

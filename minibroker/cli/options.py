@@ -6,7 +6,7 @@ The precedence is: command line, then environment, then configuration file, then
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,13 +15,14 @@ from ..common.advice import closest_match, did_you_mean
 from ..common.text_values import split_commas
 from ..common.userfiles import expand_home, parse_toml, read_text
 from ..model.profile import get_profile
-from ..server.protocols import AMQP, PROTOCOLS, WEB_MQTT
-from ..server.settings import ServerSettings
+from ..server.protocols import AMQP, PROTOCOLS, WEB_MQTT, ListenerProtocol
+from ..server.settings import MECHANISMS, ServerSettings
 from .accounts import accounts_of
 from .config import ListenerConfig, Origin, ServeConfig
 from .listener_options import ListenerOptions, from_table
 from .option_table import INVALID_PID, LISTEN, OPTIONS, PROFILE_SETTINGS, USER, Option, OptionError
-from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
+from .rabbitmq_conf import SHARED_KEYS, Configuration, translate
+from .rabbitmq_conf.files import Sources, read_sources
 from .rabbitmq_conf.listeners import management_bypasses_web_mqtt_port
 
 PREFIX = "MINIBROKER_"
@@ -50,7 +51,38 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> ServeCo
             that MiniBroker cannot enforce.
     """
     path = given.get("config") or environment.get(f"{PREFIX}CONFIG")
-    rabbitmq, content = _read(path, environment, given)
+    sources, content = _read(path, environment, given)
+    problem: OptionError | None = None
+    for without in _fallbacks(sources):
+        try:
+            config = _merge(translate(sources, without), dict(content), path, given, environment)
+        except OptionError as error:
+            problem = error
+            continue
+        if problem is not None:
+            if any(map(config.serves, without)):  # an option asks for the service
+                break
+            config.notes.append(f"{without[0].short_title} is off: {problem}")
+        return config
+    assert problem is not None
+    raise problem
+
+
+def _fallbacks(sources: Sources) -> Iterator[list[ListenerProtocol]]:
+    """Yield the protocols to omit from a RabbitMQ configuration: first none, then ever more."""
+    yield []
+    for each in reversed(PROTOCOLS):
+        if each.is_optional and any(key.startswith(each.section) for key in sources.entries):
+            yield [each, *(other for other in PROTOCOLS if other.carries is each)]
+
+
+def _merge(
+    rabbitmq: Configuration,
+    content: dict[str, Any],
+    path: str | None,
+    given: Mapping[str, Any],
+    environment: Mapping[str, str],
+) -> ServeConfig:
     listen, users = (
         [_table(each, name, f"{path}: [[{name}]]") for each in _tables(content.pop(name, []), name)]
         for name in TABLES
@@ -78,9 +110,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> ServeCo
     config = ServeConfig(
         listeners=listeners,
         paths={each: values[each.path_option] or "" for each in PROTOCOLS if each.path_option},
-        settings=ServerSettings(
-            **_set_values(values, (each.name for each in fields(ServerSettings)))
-        ),
+        settings=_server_settings(rabbitmq.settings | values, origins),
         profile=replace(
             get_profile(values["profile"]),
             **{**rabbitmq.profile_changes, **_set_values(values, PROFILE_SETTINGS)},
@@ -126,6 +156,20 @@ def _set_values(values: Mapping[str, Any], keys: Iterable[str]) -> dict[str, Any
     return {key: value for key, value in found.items() if value is not None}
 
 
+def _server_settings(values: dict[str, Any], origins: Mapping[str, Origin]) -> ServerSettings:
+    """Return the server's settings. STOMP has no login that an option denies to other clients."""
+    chosen = {name: values[name] for name in KNOWN if origins[name] == "option"}
+    mechanisms = chosen.get("auth-mechanisms", MECHANISMS)
+    anonymous_users = chosen.get("anonymous-user"), chosen.get("mqtt-anonymous-user")
+    if "stomp-anonymous-user" not in chosen and (
+        "" in anonymous_users or "ANONYMOUS" not in mechanisms
+    ):
+        values["stomp-anonymous-user"] = ""
+    if chosen.get("mqtt-cert-login") is False or "EXTERNAL" not in mechanisms:
+        values.setdefault("stomp-cert-login", False)
+    return ServerSettings(**_set_values(values, (each.name for each in fields(ServerSettings))))
+
+
 def _listeners(
     options: ListenerOptions, tables: list[dict[str, Any]], rabbitmq: Configuration
 ) -> tuple[ListenerConfig, ...]:
@@ -158,7 +202,7 @@ def _file_notes(
 
 def _read(
     config: str | None, environment: Mapping[str, str], given: Mapping[str, Any]
-) -> tuple[Configuration, dict[str, Any]]:
+) -> tuple[Sources, dict[str, Any]]:
     """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
         content = _own_content(config) if config else {}
@@ -166,7 +210,7 @@ def _read(
         content = content or {}
         flag = given.get("bitnami") or environment.get(f"{PREFIX}BITNAMI") or content.get("bitnami")
         bitnami = None if flag is None else _parsed(KNOWN["bitnami"], flag, "bitnami")
-        return read_configuration(path, environment, bitnami), content
+        return read_sources(path, environment, bitnami), content
     except OSError as error:
         raise OptionError(
             f"{error.filename or config} cannot be read: {error.strerror or error}"

@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
+from ..server.protocols import WEB_MQTT, ListenerProtocol
 from ..server.settings import ServerSettings
 from .hosted_app import HostedApp, ensure_installed
 from .managed_broker import ManagedBroker
@@ -173,13 +174,25 @@ def serve_web_mqtt(
         OSError: The address cannot be bound.
         ImportError: The `management` extra is not installed.
     """
+    return serve_websocket(broker, WEB_MQTT, (host, port), path, settings, tls)
+
+
+def serve_websocket(
+    broker: ManagedBroker,
+    protocol: ListenerProtocol,
+    address: tuple[str, int],
+    path: str,
+    settings: ServerSettings | None,
+    tls: ssl.SSLContext | None,
+) -> HostedApp:
+    """Serve a protocol that runs on WebSockets on a port of its own, like `serve_web_mqtt`."""
 
     def make() -> Starlette:
-        from .routes.mqtt_websocket import app  # noqa: PLC0415 -- an optional dependency
+        from .routes.websockets import app  # noqa: PLC0415 -- an optional dependency
 
-        return app(broker, settings or ServerSettings(), f"/{path.lstrip('/')}")
+        return app(broker, settings or ServerSettings(), protocol, f"/{path.lstrip('/')}")
 
     failed = broker._model.on_error
     return HostedApp(
-        make, failed, host, port, "http/web-mqtt", broker=broker, settings=settings, tls=tls
+        make, failed, *address, protocol.name, broker=broker, settings=settings, tls=tls
     )

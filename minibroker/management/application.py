@@ -22,6 +22,7 @@ from starlette.routing import BaseRoute, Match, Mount, Route, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
+from ..server.protocols import WEB_MQTT
 from .cors import AllowedOrigins, with_cors_headers
 from .dispatch import (
     READ_METHODS,
@@ -39,8 +40,8 @@ from .request import ApiRequest, ApiResponse, Handler, Resource
 from .request_body import MAX_ANONYMOUS_BODY, BodyReader, has_body, read_body
 from .routes import metrics, queues
 from .routes.event_stream import event_stream
-from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of, wrong_path_route
 from .routes.ui_files import allows_auto_login, reference, ui_routes
+from .routes.websockets import ClientWebSocket, subprotocol_of, wrong_path_route
 
 COMPRESSION_LEVEL = 1
 """The fastest gzip level, because responses are compressed in the event loop."""
@@ -75,13 +76,13 @@ def make(
             if not node.settings.web_mqtt:
                 raise ApiError(404, "not_found", "MQTT over WebSocket is disabled")
             ensure_allowed_origin(socket.headers, allowed.trusted)
-            subprotocol = subprotocol_of(socket)
+            subprotocol = subprotocol_of(socket, WEB_MQTT)
         except ApiError as refused:
             await socket.send_denial_response(_error_response(refused))
             return
         with suppress(WebSocketDisconnect, OSError):  # the client left during the handshake
             await socket.accept(subprotocol)
-            await MQTTWebSocket(node.broker, node.settings, socket).serve()
+            await ClientWebSocket(node.broker, node.settings, WEB_MQTT, socket).serve()
 
     routes: list[BaseRoute] = [
         *ui_routes(lambda: allows_auto_login(node.broker), control is not None),
@@ -90,7 +91,7 @@ def make(
         WebSocketRoute("/ws", mqtt),
         *api,
         *(_route("", endpoint(each)) for each in root_resources),
-        wrong_path_route("/ws"),
+        wrong_path_route(WEB_MQTT, "/ws"),
     ]
     app = Starlette(
         routes=routes,
@@ -129,7 +130,7 @@ def _test_control_resources(control: Control) -> list[Resource]:
 def mount_under(prefix: str, app: Starlette) -> Starlette:
     """Mount an application under a path prefix, and redirect `/` to it."""
     root = Route("/", lambda _: RedirectResponse(f"{prefix}/"))
-    return Starlette(routes=[root, Mount(prefix, app), wrong_path_route(f"{prefix}/ws")])
+    return Starlette(routes=[root, Mount(prefix, app), wrong_path_route(WEB_MQTT, f"{prefix}/ws")])
 
 
 def _get(api: Sequence[Route], request: Request) -> Response:

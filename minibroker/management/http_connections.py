@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MAX_HEAD = 64 << 10
 """The maximum size in bytes of a request line and its headers."""
 MAX_ANONYMOUS_BYTES = 128 << 10
-"""The bytes that are accepted before a login: a request head, or a WebSocket's MQTT CONNECT."""
+"""The bytes that are accepted before a login: a request head, or a WebSocket's CONNECT."""
 MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
 """The maximum WebSocket message size in bytes: RabbitMQ 4's maximum message size, plus headers."""
 MAX_WEBSOCKET_BYTES = MAX_WEBSOCKET_MESSAGE + (1 << 20)
@@ -41,7 +41,7 @@ SEND_TIMEOUT = 60.0
 MAX_CONNECTIONS = 1000
 """The maximum number of connections to a port, up to a quarter of the open file limit.
 
-Logged-in WebSockets do not count, because they are MQTT clients.
+Logged-in WebSockets do not count, because they are messaging clients.
 """
 MAX_SLOW_READERS = 16
 """The maximum number of clients without a login for which a response is buffered."""
@@ -323,7 +323,7 @@ class HttpConnection(asyncio.BufferedProtocol, asyncio.Transport):
     def _on_timeout(self) -> None:
         unsent = self._socket.get_write_buffer_size()
         before, self._sent = self._sent, self._written - unsent
-        if self._is_websocket:  # after the login, MQTT's keep-alive applies
+        if self._is_websocket:  # after the login, the protocol's heartbeats apply
             is_alive = self._logged_in and not self._closing
         elif unsent:
             is_alive = self._sent > before

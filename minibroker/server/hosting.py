@@ -8,14 +8,15 @@ import math
 import ssl
 import threading
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol, Self, TypeVar
 
 from ..common import green, real_time
 from .listener import Server
+from .protocols import MANAGEMENT, WEB_STOMP, ListenerProtocol
 from .served_broker import ServedBroker
 from .settings import ServerSettings
 
@@ -100,8 +101,8 @@ class Address:
     port: int
     unix: str | None
     tls: ssl.SSLContext | None
-    mqtt: int | None = None
-    """An additional port on the same host for MQTT clients."""
+    others: Mapping[ListenerProtocol, int | None] = field(default_factory=dict)
+    """The ports on the same host for other protocols; `None` for no port."""
 
     async def listen(self, server: Server) -> None:
         """Make the server listen on this address. On `OSError`, close the server and re-raise."""
@@ -110,8 +111,9 @@ class Address:
                 await server.listen_unix(self.unix)
             else:
                 await server.listen(self.host, self.port, tls=self.tls)
-            if self.mqtt is not None:
-                await server.listen_mqtt(self.host, self.mqtt, tls=self.tls)
+            for protocol, port in self.others.items():
+                if port is not None:
+                    await server._listen(protocol, self.host, port, self.tls)
         except BaseException:
             await server.close()
             raise
@@ -131,8 +133,8 @@ class Endpoint(Protocol):
         """Make the server accept clients here. Raises `OSError`."""
 
 
-class ManagementServer(Protocol):
-    """The HTTP server that a `HostedServer` owns: a `minibroker.management.HostedApp`."""
+class OwnedHttpServer(Protocol):
+    """An HTTP server that a `HostedServer` owns: a `minibroker.management.HostedApp`."""
 
     urls: list[str]
 
@@ -175,8 +177,8 @@ class HostedServer:
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
         self._close_timeout = CLOSE_TIMEOUT
-        self._management: ManagementServer | None = None
-        """The HTTP API started together with this server, if any. It is closed with the server."""
+        self._http: dict[ListenerProtocol, OwnedHttpServer] = {}
+        """The HTTP servers that were started together with this server, and are closed with it."""
         self._thread = threading.Thread(
             target=self._run,
             args=(broker, address, settings),
@@ -230,9 +232,20 @@ class HostedServer:
         return next(iter(self._server.mqtt_urls), None)
 
     @property
+    def stomp_url(self) -> str | None:
+        """The STOMP URL, such as `stomp://127.0.0.1:61613`, or `None` without a STOMP listener."""
+        return next(iter(self._server.stomp_urls), None)
+
+    @property
+    def web_stomp_url(self) -> str | None:
+        """The Web STOMP URL, such as `ws://127.0.0.1:15674/ws`, or `None` without that listener."""
+        hosted = self._http.get(WEB_STOMP)
+        return None if hosted is None else f"ws{hosted.url.removeprefix('http')}/ws"
+
+    @property
     def management_url(self) -> str | None:
         """The URL of the HTTP API, such as `http://127.0.0.1:15672`, or `None` without one."""
-        return None if self._management is None else self._management.url
+        return self._http[MANAGEMENT].url if MANAGEMENT in self._http else None
 
     def _call_in_loop(self, function: Callable[[Server], T], timeout: float = math.inf) -> T:
         """Call `function(server)` in the server's event loop and return its result.
@@ -267,14 +280,14 @@ class HostedServer:
     def close(self, timeout: float = CLOSE_TIMEOUT) -> None:
         """Stop listening, close all client connections, and wait until they are gone.
 
-        The HTTP API, if any, is closed too. Calling this again has no effect.
+        The HTTP ports, if any, are closed too. Calling this again has no effect.
 
         Args:
             timeout: Time in seconds that clients have to acknowledge the close before they are
                 disconnected.
         """
-        if self._management is not None:
-            self._management.close()
+        for each in self._http.values():
+            each.close()
         if self._thread.is_alive():
             self._close_timeout = timeout
             with suppress(RuntimeError):  # the loop is already closed and its thread is exiting

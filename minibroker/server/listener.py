@@ -32,7 +32,7 @@ from .native import NativeConnection
 from .pacing import Pacer
 from .port_reservations import PortReservations
 from .protocol import GREETING, ServerConnection
-from .protocols import AMQP, MQTT, PROTOCOLS, ListenerProtocol
+from .protocols import AMQP, MQTT, PROTOCOLS, STOMP, ListenerProtocol
 from .sasl import Peer
 from .served_broker import ServedBroker
 from .settings import ServerSettings
@@ -130,6 +130,8 @@ class Server:
         """The native protocol URLs of all listening addresses, in the same order as `urls`."""
         self.mqtt_urls: list[str] = self._urls[MQTT]
         """The URLs of the MQTT listeners; empty if there are none."""
+        self.stomp_urls: list[str] = self._urls[STOMP]
+        """The URLs of the STOMP listeners; empty if there are none."""
         self.loop = asyncio.get_running_loop()
         self.connections: set[_Socket] = set()
         self._buffer = memoryview(bytearray(READ_SIZE))

@@ -35,6 +35,8 @@ class ListenerProtocol:
     """The option that sets the URL path."""
     is_default: bool = False
     """Whether `minibroker serve` listens without being asked to."""
+    is_optional: bool = False
+    """Whether unusable RabbitMQ settings turn the service off, instead of stopping the start."""
     section: str = ""
     """The prefix of the keys in `rabbitmq.conf`, including the dot."""
     plugin: str = ""
@@ -44,6 +46,13 @@ class ListenerProtocol:
     """Imports the connection class of a protocol that runs directly on TCP."""
     carries: ListenerProtocol | None = None
     """The protocol inside the WebSockets of this one."""
+    subprotocols: tuple[str, ...] = ()
+    """The WebSocket subprotocols, most preferred first."""
+    is_text: bool = False
+    """Whether the WebSocket has one message per frame, which may be text, and needs no subprotocol.
+
+    Otherwise, the messages are arbitrary parts of a binary stream.
+    """
     aliases: dict[str, str] = field(default_factory=dict)
     """The listener names by the other names that a health check may use."""
 
@@ -51,6 +60,11 @@ class ListenerProtocol:
     def is_http(self) -> bool:
         """Whether an HTTP server accepts the clients."""
         return self.connection is None
+
+    @property
+    def short_title(self) -> str:
+        """The title, or the plugin's name for a protocol on WebSockets, such as `Web MQTT`."""
+        return f"Web {self.carries.title}" if self.carries else self.title
 
     def name_with(self, tls: bool) -> str:
         """Return RabbitMQ's name for a listener, such as `amqp/ssl` or `https/prometheus`."""
@@ -78,6 +92,12 @@ def _mqtt() -> type[ServerConnection]:
     from .mqtt import MQTTConnection  # noqa: PLC0415 -- see above
 
     return MQTTConnection
+
+
+def _stomp() -> type[ServerConnection]:
+    from .stomp import STOMPConnection  # noqa: PLC0415 -- see above
+
+    return STOMPConnection
 
 
 AMQP = ListenerProtocol(
@@ -108,11 +128,27 @@ WEB_MQTT = ListenerProtocol(
     name="http/web-mqtt", service="web-mqtt", title="MQTT over WebSockets", port=15675,
     tls_port=15676, option="web-mqtt-port", switch="web-mqtt", path_option="web-mqtt-path",
     section="web_mqtt.", plugin="rabbitmq_web_mqtt", dependants=(r"rabbitmq_web_mqtt\w*",),
-    carries=MQTT,
+    carries=MQTT, subprotocols=("mqtt", "mqttv3.1"),
+)  # fmt: skip
+STOMP = ListenerProtocol(
+    name="stomp", service="stomp", title="STOMP", port=61613, tls_port=61614, option="stomp",
+    is_optional=True, section="stomp.", plugin="rabbitmq_stomp",
+    dependants=(r"rabbitmq_web_stomp\w*",), connection=_stomp,
+    aliases={"stomps": "stomp/ssl"} | dict.fromkeys(("stomp1.0", "stomp1.1", "stomp1.2"), "stomp"),
+)  # fmt: skip
+WEB_STOMP = ListenerProtocol(
+    name="http/web-stomp", service="web-stomp", title="STOMP over WebSockets", port=15674,
+    tls_port=15673, option="web-stomp-port", switch="web-stomp-port", path_option="web-stomp-path",
+    is_optional=True, section="web_stomp.", plugin="rabbitmq_web_stomp",
+    dependants=(r"rabbitmq_web_stomp\w*",), carries=STOMP,
+    subprotocols=("v12.stomp", "v11.stomp", "v10.stomp"), is_text=True,
 )  # fmt: skip
 
-PROTOCOLS = (AMQP, MQTT, MANAGEMENT, METRICS, WEB_MQTT)
-"""All protocols, in the order in which their ports are opened."""
+PROTOCOLS = (AMQP, MQTT, MANAGEMENT, METRICS, WEB_MQTT, STOMP, WEB_STOMP)
+"""All protocols, in the order in which their ports are opened.
+
+The optional ones are last, so that they cannot take the port of another.
+"""
 BY_PLUGIN = {each.plugin: each for each in PROTOCOLS if each.plugin}
 STANDARD_PORTS = {
     each.name_with(tls): each.tls_port if tls else each.port

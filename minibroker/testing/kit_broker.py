@@ -259,6 +259,8 @@ class TestBroker(Broker, VHostInspector):
         settings: ServerSettings | None = None,
         management: int | None = None,
         mqtt: int | None = None,
+        stomp: int | None = None,
+        web_stomp: int | None = None,
     ) -> HostedServer:
         """Start a server in a background thread, like `Broker.listen`.
 
@@ -271,6 +273,8 @@ class TestBroker(Broker, VHostInspector):
                 and has no handshake or close timeout, so advancing the clock disconnects no client.
             management: The port for the HTTP API and web UI; 0 picks a free one.
             mqtt: The port for MQTT; 0 picks a free one.
+            stomp: The port for STOMP; 0 picks a free one.
+            web_stomp: The port for STOMP over WebSocket; 0 picks a free one.
 
         Returns:
             The running server.
@@ -283,8 +287,9 @@ class TestBroker(Broker, VHostInspector):
             # Advancing by half an hour must not time out a client that is in its handshake.
             settings = ServerSettings(heartbeat=0, handshake_timeout=FOREVER, close_timeout=FOREVER)
         server = super().listen(
-            host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
-        )
+            host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt,
+            stomp=stomp, web_stomp=web_stomp,
+        )  # fmt: skip
         server.call_soon(send_heartbeats)
         addresses = [address for address, *_ in server._server._endpoints]
         self.faults.clients.watch(each[1] for each in addresses if isinstance(each, tuple))

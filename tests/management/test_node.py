@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.cli.rabbitmq_conf import read_configuration
+from minibroker.cli.rabbitmq_conf import files, translate
 
 from .api_client import ApiClient
 
@@ -18,7 +18,7 @@ def test_the_effective_configuration_is_in_rabbitmq_conf_format(broker, api, tmp
     with broker.listen("127.0.0.1") as server:
         path = tmp_path / "rabbitmq.conf"
         path.write_bytes(api("GET", "/config/effective").content)
-        found = read_configuration(str(path), {})
+        found = translate(files.read_sources(str(path), {}))
     assert [note for note in found.notes if "--web-mqtt" not in note] == []
     assert server.url.endswith(f":{found.settings['port']}")
     assert found.settings["consumer-timeout"] == str(broker.profile.consumer_timeout)

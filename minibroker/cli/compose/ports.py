@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from ...server.protocols import PROTOCOLS
 from .section import Section
 
-NEVER_SERVED = {4369, 25672, *range(35672, 35683), 5551, 5552, 61613, 61614, 15670, 15674}
-"""The default ports of Erlang distribution, the stream protocol and STOMP."""
+NEVER_SERVED = {4369, 25672, *range(35672, 35683), 5551, 5552, 15670}
+"""The default ports of Erlang distribution, the stream protocol and the WebSocket examples."""
 OPTION_PORTS = {each.option.replace("-", "_"): each.port for each in PROTOCOLS}
 """The options that replace a listener, and the listener's usual port in a container."""
 MAX_RANGE = 1000

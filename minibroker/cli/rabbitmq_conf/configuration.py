@@ -94,11 +94,14 @@ class Configuration:
     """
 
     def __init__(self, entries: Mapping[str, Entry], directory: Directory | None) -> None:
-        self.entries = entries
+        self.entries = dict(entries)
         self.directory = directory
         self.remaining = {key: entry.value for key, entry in entries.items()}
         self.settings: dict[str, Any] = {}
-        """The settings, in the structure of MiniBroker's TOML file."""
+        """The settings, in the structure of MiniBroker's TOML file.
+
+        A field of `ServerSettings` that has no option is spelled like one, and is already parsed.
+        """
         self.locations: dict[str, str] = {}
         """The file, line and key that each setting came from, for error messages."""
         self.default_user: DefaultUser | None = None
@@ -155,7 +158,7 @@ class Configuration:
         """Add the listener that `key` asks for."""
         self.listeners.append(ConfiguredListener(protocol, table, f"{self.entries[key].location}:"))
 
-    def translate(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
+    def translate(self, key: str, name: str, change: Callable[[str], object] = str) -> None:
         """Consume a key, if it is set, and set the option `name` to its converted value."""
         if (value := self.take(key)) is not None:
             try:

@@ -56,6 +56,8 @@ RENAMED = {
     "quorum_relaxed_checks_on_redeclaration":
         "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
     "prometheus.ssl.ssl_opts": "prometheus.ssl",
+    "stomp.default_user.login": "stomp.default_user",
+    "stomp.default_user.passcode": "stomp.default_pass",
 }  # fmt: skip
 """The settings whose key in `rabbitmq.conf` has a different name."""
 MAX_KEY_LENGTH = 255
@@ -192,7 +194,7 @@ def _special_form(key: str, term: Term) -> dict[str, str] | None:
             return {".listener": "none"}
         case ("encrypted", _) if "pass" in name:
             return {"": "encrypted:"}
-        case "undefined" if key == "mqtt.default_user":
+        case "undefined" | [] if key in {"mqtt.default_user", "stomp.default_user"}:
             return {"": "none"}
         case _ if name == "ip":
             return {"": _host(term)}

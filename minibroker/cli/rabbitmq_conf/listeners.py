@@ -8,7 +8,15 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from ...server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS, WEB_MQTT, ListenerProtocol
+from ...server.protocols import (
+    AMQP,
+    MANAGEMENT,
+    METRICS,
+    MQTT,
+    PROTOCOLS,
+    WEB_MQTT,
+    ListenerProtocol,
+)
 from ..config import ListenerConfig
 from ..option_table import LOOPBACK_HOSTS, OptionError
 from .configuration import Configuration, Table
@@ -59,7 +67,7 @@ def translate(config: Configuration, plugins: Plugins, variables: Mapping[str, s
         if protocol.carries:
             _websocket(config, protocol, plugins)
     if not has_web_mqtt:
-        hosts = {table["host"] for tables in plain.values() for table in tables.values()}
+        hosts = {table["host"] for each in (AMQP, MQTT) for table in plain[each].values()}
         _protect_from_web_mqtt(config, hosts)
     _disable_without_plugin(config, plugins)
     if not tls:
@@ -267,7 +275,7 @@ def _metrics(config: Configuration) -> None:
 
 
 def _websocket(config: Configuration, protocol: ListenerProtocol, plugins: Plugins) -> None:
-    assert protocol.carries and protocol.path_option  # noqa: PT018 -- for the type checker
+    assert protocol.path_option is not None
     if plugins.enable(protocol.service):
         config.enabled.add(protocol)
     _plain_listener(config, protocol)
@@ -276,8 +284,7 @@ def _websocket(config: Configuration, protocol: ListenerProtocol, plugins: Plugi
         try:
             _secure_websocket(config, protocol, key)
         except OptionError as error:
-            name = protocol.carries.title
-            config.notes.append(f"{error}, so the Web {name} listener with TLS is off")
+            config.notes.append(f"{error}, so the {protocol.short_title} listener with TLS is off")
 
 
 def _secure_websocket(config: Configuration, protocol: ListenerProtocol, key: str) -> None:

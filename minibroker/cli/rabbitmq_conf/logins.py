@@ -157,6 +157,7 @@ def disable_certificate_logins(config: Configuration, key: str) -> None:
         "auth-mechanisms": "PLAIN,AMQPLAIN,ANONYMOUS",
         "cert-login-from": "distinguished_name",
         "mqtt-cert-login": "no",
+        "stomp-cert-login": False,
     }
     for name, value in defaults.items():
         if name not in config.settings:

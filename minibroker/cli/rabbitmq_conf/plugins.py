@@ -86,7 +86,7 @@ def translate(config: Configuration, plugins: Plugins) -> None:
             (each.service, config.keys(each.section + part))
             for each in BY_PLUGIN.values()
             if not each.is_default
-            for part in (("tcp.", "ssl.") if each.is_http else ("listeners.",))
+            for part in (("tcp.", "ssl.", "port") if each.is_http else ("listeners.",))
         ),
         ("trust-store", config.keys("trust_store.")),
     ):

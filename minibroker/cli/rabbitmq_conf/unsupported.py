@@ -11,21 +11,23 @@ import re
 from operator import methodcaller
 
 from ...common.advice import closest_match
-from ...server.protocols import MANAGEMENT, METRICS, MQTT, PROTOCOLS, WEB_MQTT, ListenerProtocol
+from ...server.protocols import MANAGEMENT, METRICS, MQTT, PROTOCOLS, ListenerProtocol
 from ..option_table import OPTIONS
 from .configuration import Configuration, Remedy
 
 REMOVE = Remedy()
 
 
-def _without(protocol: ListenerProtocol, off: str = "none") -> Remedy:
+def _without(protocol: ListenerProtocol) -> Remedy:
     """Return the remedy for a restriction that matters only if a protocol is served."""
+    off = "none" if protocol.switch == protocol.option else "no"
     option = f", or pass --{protocol.switch} {off}" if protocol.switch else " to run without it"
     return Remedy(f"remove the line{option}", methodcaller("serves", protocol))
 
 
 WITHOUT_MANAGEMENT, WITHOUT_METRICS = _without(MANAGEMENT), _without(METRICS)
-WITHOUT_MQTT, WITHOUT_WEB_MQTT = _without(MQTT), _without(WEB_MQTT, "no")
+_MESSAGING = [each for each in PROTOCOLS if each.plugin and not each.is_default]
+_WEBSOCKETS = [each for each in PROTOCOLS if each.carries]
 USE_DEFINITIONS = Remedy("remove the line, and use a local definitions file instead")
 NEVER = "(?!)"
 
@@ -48,10 +50,9 @@ RESTRICTIONS: tuple[tuple[str, str, Remedy], ...] = (
     (r"management\.restrictions\.operator_policy_changes\.disabled", "false", WITHOUT_MANAGEMENT),
     (r"management\.login_session_timeout", NEVER, WITHOUT_MANAGEMENT),
     (r"prometheus\.authentication\.enabled", "false", WITHOUT_METRICS),
-    (r"mqtt\.proxy_protocol", "false", WITHOUT_MQTT),
-    (r"mqtt\.ssl_cert_client_id_from", NEVER, WITHOUT_MQTT),
-    (r"web_mqtt\.max_connections", "infinity", WITHOUT_WEB_MQTT),
-    (r"web_mqtt\.proxy_protocol", "false", WITHOUT_WEB_MQTT),
+    (r"mqtt\.ssl_cert_client_id_from", NEVER, _without(MQTT)),
+    *((re.escape(f"{it.section}proxy_protocol"), "false", _without(it)) for it in _MESSAGING),
+    *((re.escape(f"{it.section}max_connections"), "infinity", _without(it)) for it in _WEBSOCKETS),
 )  # fmt: skip
 """Patterns for keys that restrict access and for their values that do not, and the remedy."""
 FIXED_LIMITS = {"session_max_per_connection": 64, "link_max_per_session": 256}
@@ -62,7 +63,10 @@ ALWAYS_IN_EFFECT = {"log.console"}
 _HTTP_TUNING = (
     r"(compress|(idle|inactivity|request|shutdown)_timeout|max_keepalive|cowboy_opts\..+)"
 )
-_HTTP_SECTIONS = "|".join(re.escape(each.section) for each in PROTOCOLS if each.is_http)
+_HTTP_SECTIONS, _MESSAGING_SECTIONS, _WEBSOCKET_SECTIONS = (
+    "|".join(re.escape(each.section) for each in protocols)
+    for protocols in ([each for each in PROTOCOLS if each.is_http], _MESSAGING, _WEBSOCKETS)
+)
 TLS_PREFIX = rf"(ssl_options|({_HTTP_SECTIONS})ssl|management\.listener\.ssl_opts)"
 """A pattern for the sections that contain TLS options."""
 HARMLESS = (
@@ -79,20 +83,21 @@ HARMLESS = (
     r"(classic_queue|quorum_queue|default_policies|deprecated_features|message_interceptors)\..+",
     r"(log|management_agent)\..+",
     # Plugins that MiniBroker does not have, and keys that need one of the restrictions above
-    r"(stomp|web_stomp|stream|shovel|federation|tracing|event_exchange|amqp1_0)\..+",
+    r"(stream|shovel|federation|tracing|event_exchange|amqp1_0)\..+",
     r"auth_(ldap|http|oauth2|cache)\..+|credential_validator\.(min_length|regexp)",
     r"definitions\.(hashing|tls)\..+|ssl_options\.crl_sources\..+|mqtt\.ssl_cert_login_san_\w+",
     # Sockets, sizes and timeouts
-    r"(mqtt\.|web_mqtt\.)?num_acceptors\..+|(mqtt\.)?tcp_listen_options(\..+)?",
+    rf"({_MESSAGING_SECTIONS})?(num_acceptors\..+|tcp_listen_options(\..+)?)",
+    rf"({_WEBSOCKET_SECTIONS})(tcp\.backlog|(ssl|cowboy_opts|ws_opts)\..+|use_file_handle_cache)",
     r"reverse_dns_lookups|initial_frame_max|ssl_handshake_timeout|ssl_allow_poodle_attack",
     rf"{TLS_PREFIX}(\.(cert|key\.\w+|cacerts\..+|psk_identity|dh|dhfile|log_\w+))?",
     rf"{TLS_PREFIX}\.(honor_\w+_order|client_renegotiation|secure_renegotiate|reuse_sessions)",
     rf"{TLS_PREFIX}\.(bypass_pem_cache|backlog|hibernate_after|ssl_cert_login_from)",
-    # MQTT
+    # MQTT and STOMP
     r"mqtt\.(disconnect_on_unauthorized|subscription_ttl|max_session_expiry_interval_seconds)",
     r"mqtt\.(prefetch|sparkplug|retained_message_store\w*|login_timeout|durable_queue_type)",
     r"mqtt\.(mailbox_soft_limit|max_packet_size_\w+|topic_alias_maximum|message_interceptors\..+)",
-    r"web_mqtt\.(tcp\.backlog|(ssl|cowboy_opts|ws_opts)\..+|use_file_handle_cache)",
+    r"stomp\.(hide_server_info|login_timeout)",
     # HTTP
     rf"(management\.(tcp|ssl|listener(\.server)?)|prometheus\.(tcp|ssl))\.{_HTTP_TUNING}",
     r"management\.(http_log_dir|http\.max_body_size|delegate_count)",
@@ -106,12 +111,15 @@ ACCESS_SECTIONS = (
     "anonymous_login_user", "auth_backends", "auth_mechanisms", "connection_max",
     "credential_validator", "default_pass", "default_permissions", "default_user", "definitions",
     "http_dispatch", "listeners", "load_definitions", "loopback_users", "ssl_cert_login_from",
-    "ssl_options", *(each.section[:-1] for each in PROTOCOLS if each.section),
+    "ssl_options", *(it.section[:-1] for it in PROTOCOLS if it.section and not it.is_optional),
 )  # fmt: skip
 """An unknown key whose first part resembles one of these is probably a misspelled restriction."""
+OPTIONAL_SECTIONS = tuple(each.section for each in PROTOCOLS if each.is_optional)
+"""An unknown key with one of these prefixes may be a misspelled restriction of that service."""
 RESTRICTING_TERMS = re.compile(
     rf"{TLS_PREFIX}\.|ssl\.protocol_version|(http_dispatch\.)?auth_(backends|mechanisms)|anonymous_"
-    r"|loopback_users|default_(user|pass|permissions|vhost)|(mqtt\.)?listeners|credential_validator"
+    r"|loopback_users|default_(user|pass|permissions|vhost)|credential_validator"
+    rf"|({_MESSAGING_SECTIONS})?listeners|stomp\.(default_|ssl_cert_login)|web_stomp\.tcp\.term"
     r"|(management\.)?(load_)?definitions|mqtt\.(default_|allow_anonymous|vhost|exchange)"
     r"|(management|prometheus)\.(tcp|listener)\.(port|term)|.*max_connections"
 )
@@ -134,7 +142,8 @@ def classify(config: Configuration) -> None:
             raise config.error(key, f"more than {MAX_UNKNOWN_KEYS} keys are unknown")
         if key.replace("_", "-") in {"users", *(option.name for option in OPTIONS)}:
             raise config.error(key, "unknown key; MiniBroker's own options require a TOML file")
-        if closest_match(key.partition(".")[0], ACCESS_SECTIONS):
+        section = key.partition(".")[0]
+        if key.startswith(OPTIONAL_SECTIONS) or closest_match(section, ACCESS_SECTIONS):
             raise config.error(key, "unknown key that may restrict access; correct or remove it")
         config.notes.append(f"{config.entries[key].location} is unknown and has no effect")
 

@@ -211,6 +211,7 @@ class ManagedNode:
             "version": self._process.broker.profile.version,
             "port": self._process.config.listeners[0].port,
             "plugins": sorted(self._plugins.enabled),
+            "plugins_without_port": self._plugins.without_port(),
         }
 
     async def _authenticate(self, request: Request) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -15,6 +16,8 @@ from .plugin_table import DEFAULT_PLUGINS, read_plugins, with_dependencies
 
 if TYPE_CHECKING:
     from ..serve import BrokerProcess
+
+logger = logging.getLogger("minibroker.serve")
 
 
 class NodePlugins:
@@ -71,6 +74,11 @@ class NodePlugins:
         self.enabled = enabled
         return needs_restart and process.server is not None
 
+    def without_port(self) -> list[str]:
+        """Return the enabled plugins that have no open port, although the broker is running."""
+        enabled = BY_PLUGIN.keys() & self.enabled if self._process.server is not None else ()
+        return sorted(each for each in enabled if not self._is_listening(each))
+
     def _disable(self, plugin: str) -> None:
         self._process.config = self._process.config.with_service(BY_PLUGIN[plugin], None)
         self.disabled.add(plugin)
@@ -85,7 +93,11 @@ class NodePlugins:
         environment = {**os.environ, "RABBITMQ_ENABLED_PLUGINS": ",".join(plugins)}
         config = with_previous_ports(collect(process.given, environment), self._ports)
         if config.with_service(protocol, None) == config:
-            raise OptionError(f"the broker's options turn {plugin} off")
+            if not protocol.is_optional:
+                raise OptionError(f"the broker's options turn {plugin} off")
+            for note in config.notes:
+                if note not in process.config.notes:
+                    logger.warning("%s", note)
         if process.server is not None and not self._is_listening(plugin):
             await process.listeners.open(config, protocol)
             if protocol.is_default and not self._is_listening(plugin):

@@ -8,6 +8,8 @@ const PROTOCOLS = {
   "amqp/ssl": ["AMQP over TLS", "amqps"],
   mqtt: ["MQTT", "mqtt"],
   "mqtt/ssl": ["MQTT over TLS", "mqtts"],
+  stomp: ["STOMP", "stomp"],
+  "stomp/ssl": ["STOMP over TLS", "stomps"],
   http: ["HTTP API", "http"],
   https: ["HTTP API", "https"],
 };

@@ -78,6 +78,9 @@ def _disable(context: Context, *words: str) -> None:
 def _change(context: Context, before: set[str], after: set[str], is_running: bool) -> None:
     is_pending = not is_running or context.node.perform("change_plugins", enabled=sorted(after))
     _save(context, after, is_running)
+    for name in context.node.perform("describe")["plugins_without_port"] if is_running else ():
+        if name not in before:
+            warn(f"{name} has no open port; see the broker's log and its configuration")
     old, new = with_dependencies(before), with_dependencies(after)
     lines = _listed("configured", new) if new else ["All plugins have been disabled."]
     lines.append(f"Applying plugin configuration to {context.node_name}...")

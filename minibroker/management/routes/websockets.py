@@ -1,6 +1,6 @@
-"""`/ws`: MQTT over WebSocket. The WebSocket messages carry the same bytes as MQTT over TCP.
+"""`/ws`: MQTT and STOMP over WebSocket. The messages carry the same bytes as a TCP connection.
 
-Source: MQTT 3.1.1 and MQTT 5, chapter 6; RabbitMQ's Web MQTT plugin for the path.
+Source: MQTT 3.1.1 and MQTT 5, chapter 6; RabbitMQ's Web MQTT and Web STOMP plugins.
 """
 
 from __future__ import annotations
@@ -15,36 +15,36 @@ from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
 from ...server.event_log import log_event
-from ...server.mqtt import MQTTConnection
+from ...server.protocols import WEB_STOMP, ListenerProtocol
 from ...server.sasl import Peer
 from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings
 from ..errors import ApiError, bad_request
 from ..http_connections import cipher_of, mark_logged_in
-from ..login import is_local_origin, is_local_request
+from ..login import credentials, is_local_origin, is_local_request
 
-SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 SLICE_SIZE = 64 << 10
 """The bytes of a WebSocket message that are handled at a time, under the broker's lock."""
 
 
-def subprotocol_of(socket: WebSocket) -> str:
-    """Return the first MQTT subprotocol that the client offers. Raises `ApiError` if
-    there is none.
-    """
-    for each in socket.scope["subprotocols"]:
-        if each in SUBPROTOCOLS:
-            return str(each)
-    raise bad_request("the WebSocket subprotocol must be `mqtt`")
+def subprotocol_of(socket: WebSocket, protocol: ListenerProtocol) -> str | None:
+    """Return the best subprotocol that the client offers. Raises `ApiError` if one is required."""
+    for each in protocol.subprotocols:
+        if each in socket.scope["subprotocols"]:
+            return each
+    if not protocol.is_text:
+        raise bad_request(f"the WebSocket subprotocol must be `{protocol.subprotocols[0]}`")
+    return None
 
 
-def wrong_path_route(path: str) -> WebSocketRoute:
-    """Return a fallback route that rejects every WebSocket, and names the MQTT path."""
+def wrong_path_route(protocol: ListenerProtocol, path: str) -> WebSocketRoute:
+    """Return a fallback route that rejects every WebSocket, and names the protocol's path."""
 
     async def reject(socket: WebSocket) -> None:
-        reason = f"MQTT over WebSocket uses the path {socket.scope.get('root_path', '')}{path}"
-        # MQTT libraries and browsers do not show the response to a failed handshake.
-        if any(each in SUBPROTOCOLS for each in socket.scope["subprotocols"]):
+        name = protocol.title.removesuffix("s")
+        reason = f"{name} uses the path {socket.scope.get('root_path', '')}{path}"
+        # Client libraries and browsers do not show the response to a failed handshake.
+        if any(each in protocol.subprotocols for each in socket.scope["subprotocols"]):
             log_event(
                 _name_of(socket), "closing", {"path": socket.scope["path"][:200], "reason": reason}
             )
@@ -58,33 +58,42 @@ def _name_of(socket: WebSocket) -> str:
     return "unix" if client is None else f"{client.host}:{client.port}"
 
 
-def app(broker: ServedBroker, settings: ServerSettings, path: str) -> Starlette:
-    """Build the application for a port that serves only MQTT, to pages of any origin."""
+def app(
+    broker: ServedBroker, settings: ServerSettings, protocol: ListenerProtocol, path: str
+) -> Starlette:
+    """Build the application for a port that serves only one protocol, to pages of any origin."""
+    has_http_auth = protocol is WEB_STOMP and settings.web_stomp_http_auth
 
-    async def mqtt(socket: WebSocket) -> None:
+    async def serve(socket: WebSocket) -> None:
+        header = socket.headers.get("authorization") if has_http_auth else None
         try:
-            subprotocol = subprotocol_of(socket)
+            subprotocol = subprotocol_of(socket, protocol)
+            login = None if header is None else credentials(header)
         except ApiError as refused:
             await socket.send_denial_response(PlainTextResponse(refused.reason, refused.status))
             return
         may_be_local = is_local_origin(socket.headers.get("origin"))
         with suppress(WebSocketDisconnect, OSError):  # the client left during the handshake
             await socket.accept(subprotocol)
-            await MQTTWebSocket(broker, settings, socket, may_be_local).serve()
+            await ClientWebSocket(broker, settings, protocol, socket, may_be_local, login).serve()
 
-    return Starlette(routes=[WebSocketRoute(path, mqtt), wrong_path_route(path)])
+    return Starlette(routes=[WebSocketRoute(path, serve), wrong_path_route(protocol, path)])
 
 
-class MQTTWebSocket:
-    """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
+class ClientWebSocket:
+    """Transfers bytes between a WebSocket and a `ServerConnection`, acting as its `SocketOwner`."""
 
     def __init__(
         self,
         broker: ServedBroker,
         settings: ServerSettings,
+        protocol: ListenerProtocol,
         socket: WebSocket,
         may_be_local: bool = True,
+        login: tuple[str, bytes] | None = None,
     ) -> None:
+        assert protocol.carries and protocol.carries.connection  # noqa: PT018 -- for the type checker
+        self._title, self._is_text = protocol.carries.title, protocol.is_text
         self._model = broker._model
         self._socket = socket
         self._loop = asyncio.get_running_loop()
@@ -94,6 +103,7 @@ class MQTTWebSocket:
             address=None if client is None else (client.host, client.port),
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
             cipher=cipher_of(socket.scope),
+            credentials=login,
         )
         self._name = _name_of(socket)
         self._write_pending = asyncio.Event()
@@ -103,7 +113,7 @@ class MQTTWebSocket:
         self._aborted = asyncio.Event()
         """Set when the broker stops waiting for the client."""
         self._settings = settings
-        self._connection = MQTTConnection(broker, self._settings, self._peer, self)
+        self._connection = protocol.carries.connection()(broker, settings, self._peer, self)
 
     async def serve(self) -> None:
         """Serve the connection until either side closes it."""
@@ -127,8 +137,10 @@ class MQTTWebSocket:
             if message["type"] == "websocket.disconnect":
                 return
             data = message.get("bytes")
+            if data is None and self._is_text:
+                data = message["text"].encode()
             if data is None:
-                error = FrameInvalid("MQTT requires binary WebSocket messages, not text")
+                error = FrameInvalid(f"{self._title} requires binary WebSocket messages, not text")
                 self._connection.fail(error)
                 await self._flush()
                 continue
@@ -160,10 +172,10 @@ class MQTTWebSocket:
             self._write_pending.clear()
             # Read this before taking the data, so that no output can follow the close.
             ending = self._connection.ending
-            data = self._take()
+            messages = self._take()
             try:
-                if data:
-                    await self._socket.send_bytes(data)
+                for data in messages:
+                    await self._send(data)
                 if ending:
                     await self._socket.close()
             except (WebSocketDisconnect, RuntimeError):
@@ -172,16 +184,24 @@ class MQTTWebSocket:
             if self._connection.reading:
                 self._readable.set()
 
-    def _take(self) -> bytes:
-        """Return the connection's pending output, and expedite a commit that confirms wait for."""
+    async def _send(self, data: bytes) -> None:
+        self._peer.sent += len(data)
+        self._peer.writes += 1
+        text = None
+        if self._is_text and not self._settings.web_stomp_binary:
+            with suppress(UnicodeDecodeError):  # a browser would close the WebSocket
+                text = data.decode()
+        await (self._socket.send_bytes(data) if text is None else self._socket.send_text(text))
+
+    def _take(self) -> list[bytes]:
+        """Return the messages to send, and expedite a commit that confirms wait for."""
         journal = self._model.journal
         if journal is not None and journal.confirms:
             journal.committer.request_commit()
-        data = b"".join(self._connection.take())
-        if data:
-            self._peer.sent += len(data)
-            self._peer.writes += 1
-        return data
+        pieces = self._connection.take()
+        if self._is_text:
+            return list(map(bytes, pieces))
+        return [data] if (data := b"".join(pieces)) else []
 
     # -- Callbacks from the connection
 
