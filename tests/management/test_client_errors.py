@@ -16,6 +16,7 @@ from ..server import pair
 from ..server.amqp1 import amqp1_pair
 from ..server.mqtt.mqtt_pair import Device
 from ..server.native.native_pair import NativeClient
+from ..server.stomp.stomp_pair import Stomp
 from .api_client import ApiClient
 
 RESPONSE = b"\0guest\0hunter2"
@@ -49,11 +50,17 @@ def mqtt_login(broker, url):
     Device(broker).connect(broker._model.unique_name(), user="guest", password="hunter2")
 
 
+def stomp_login(broker, url):
+    Stomp(broker).send("CONNECT", login="guest", passcode="hunter2")
+
+
 def http_login(broker, url):
     ApiClient(url, "guest", "hunter2")("GET", "/whoami")
 
 
-@pytest.mark.parametrize("log_in", [amqp_login, native_login, amqp1_login, mqtt_login, http_login])
+@pytest.mark.parametrize(
+    "log_in", [amqp_login, native_login, amqp1_login, mqtt_login, stomp_login, http_login]
+)
 def test_failed_logins_are_grouped_and_show_no_password(broker, clock, url, api, log_in):
     log_in(broker, url)
     clock.advance(2)
@@ -92,6 +99,7 @@ def time_out(broker):
         (lambda it: send(it, spec.ChannelOpen()), "connection", "second 'channel.open'"),
         (lambda it: amqp1_pair.Client(it).login().sender("/exchanges/x"), "channel", "no exchange"),
         (lambda it: Device(it).connect(user="x:guest", password="guest"), "connection", "host 'x'"),
+        (lambda it: Stomp(it).connect().send("SEND"), "connection", "Missing destination"),
         (miss_heartbeats, "connection", "missed heartbeats"),
         (time_out, "channel", "timed out"),
     ],

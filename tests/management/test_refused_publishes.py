@@ -21,6 +21,7 @@ from ..server import pair
 from ..server.amqp1 import amqp1_pair
 from ..server.mqtt.mqtt_pair import Device
 from ..server.native.native_pair import NativeClient
+from ..server.stomp.stomp_pair import Stomp
 from ..support.counting import calls
 
 MAX_SIZE = 70_000
@@ -44,6 +45,7 @@ CASES = {
     "expiration": Sent("invalid expiration", properties=(("expiration", "soon"),)),
     "too large": Sent("max", body=bytes(MAX_SIZE + 1)),
     "wildcard": Sent("contains a wildcard", key="#"),
+    "header": Sent("'priority' must be an integer", properties=(("priority", "high"),)),
 }
 
 
@@ -98,6 +100,16 @@ def mqtt_will(broker, api, sent):
     device.server.lost()
 
 
+def stomp(broker, api, sent, **settings):
+    destination = f"/exchange/{sent.exchange}/{sent.key}"
+    client = Stomp(broker, **settings).connect()
+    client.send("SEND", sent.body, destination=destination, **dict(sent.properties))
+
+
+def stomp_frame_limit(broker, api, sent):
+    stomp(broker, api, sent, stomp_max_frame_size=1000)
+
+
 def http(broker, api, sent):
     message = {"routing_key": sent.key, "properties": dict(sent.properties)}
     message |= {"payload": sent.body.decode(), "payload_encoding": "string"}
@@ -113,6 +125,8 @@ WAYS = {
     amqp1: [*COMMON, "missing"],
     mqtt: ["topic", "too large", "wildcard"],
     mqtt_will: ["topic"],
+    stomp: [*COMMON, "missing", "expiration", "header"],
+    stomp_frame_limit: ["too large"],
     http: [*COMMON, "missing", "expiration"],
 }
 TABLE = [

@@ -15,6 +15,7 @@ from minibroker.server.mqtt import MQTTConnection
 from minibroker.server.native import NativeConnection
 from minibroker.server.protocol import CLOSED, LOGIN_BUDGET, OPEN
 from minibroker.server.sasl import Peer
+from minibroker.server.stomp import STOMPConnection
 from minibroker.wire import native
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME, METHOD, PROTOCOL_HEADER
@@ -45,6 +46,7 @@ STALLED = {
     "native closed": (NativeConnection, native.MAGIC + native.method_frame(0, CLOSE), b"x"),
     "1.0 empty frames": (AMQP1Connection, SASL_HEADER, b"\0\0\0\x08\x02\x01\0\0"),
     "mqtt refused": (MQTTConnection, b"\x10\x00", b"\xc0\x00"),
+    "stomp refused": (STOMPConnection, b"CONNECT\nlogin:x\n\n\0", b"\n"),
 }
 """Clients that never log in: the connection class, the first bytes, and a frame to repeat."""
 
@@ -112,6 +114,8 @@ LEAKS = [
     (NativeConnection, native.MAGIC + native.frame([native.LOGIN, 0, {"response": "\0a\0pw1234"}])),
     (NativeConnection, native.MAGIC + sized(native.pack({"response": b"\0a\0pw1234"}))),
     (NativeConnection, native.MAGIC + sized(b"\xa7pw1234\xff")),
+    (STOMPConnection, b"CONNECT\npasscode:pw1234\\x\n\n\0"),
+    (STOMPConnection, b"CONNECT\npasscode=pw1234\n\n\0"),
 ]
 
 
