@@ -31,7 +31,7 @@ from ..common.text_values import parse_size, split_commas
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced, LogLocked, PreconditionFailed
-from ..model.access import Access, Permissions, TopicPermissions
+from ..model.access import Access, Authorize, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
 from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
@@ -299,16 +299,21 @@ class Broker:
                 connection limit of the broker, virtual host or user has been reached.
             ConnectionForced: The broker is closed.
         """
+        return self._connect(vhost, user, None)
+
+    def _connect(self, vhost: str, user: str, authorize: Authorize | None) -> LocalConnection:
         with self._lock:
-            host, access = self._admit(vhost, user)
+            host, access = self._admit(vhost, user, None, authorize)
             connection = LocalConnection(host, self._lock, user, access)
             connection._broker_ref = self
             self._register(connection)
             return connection
 
-    def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
+    def _admit(
+        self, vhost: str, user: str, client_id: str | None, authorize: Authorize | None
+    ) -> tuple[VHost, Access]:
         self._ensure_open()
-        return self._model.admit(vhost, user, client_id)
+        return self._model.admit(vhost, user, client_id, authorize)
 
     def _register(self, connection: Connection) -> None:
         connection._may_impersonate = self.users.may_impersonate(connection.user)
@@ -531,6 +536,7 @@ class Broker:
         user: str,
         client_id: str | None = None,
         served: AbstractServerConnection | None = None,
+        authorize: Authorize | None = None,
     ) -> Connection:
         """Open the broker-side connection for a network client.
 
@@ -538,7 +544,7 @@ class Broker:
         is the MQTT client ID. Raises the same errors as `connect`.
         """
         with self._lock:
-            host, access = self._admit(vhost, user, client_id)
+            host, access = self._admit(vhost, user, client_id, authorize)
             connection = Connection(host, user, access, served)
             connection._client_id = client_id
             self._register(connection)
@@ -549,6 +555,8 @@ class Broker:
 
         Source: RabbitMQ's `rabbit_channel`, for `connection.update-secret` (14).
         """
+        if connection.access.is_external:  # RabbitMQ does not ask the service again either
+            return
         with self._lock:
             connection.access = self.users.access(
                 connection.user, connection.vhost.name, self.profile

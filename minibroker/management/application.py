@@ -85,7 +85,7 @@ def make(
             await ClientWebSocket(node.broker, node.settings, WEB_MQTT, socket).serve()
 
     routes: list[BaseRoute] = [
-        *ui_routes(lambda: allows_auto_login(node.broker), control is not None),
+        *ui_routes(lambda: allows_auto_login(node), control is not None),
         reference([*RESOURCES, *controls]),
         Route("/api/live", live, methods=["GET", "OPTIONS"]),
         WebSocketRoute("/ws", mqtt),
@@ -225,7 +225,11 @@ class Endpoint:
         if self.resource.required_tag is None:
             return Login()
         name, password = credentials(request.headers.get("authorization"))
-        login = log_in(self.node.broker, name, password, is_local_request(request))
+        node, vhost = self.node, request.path_params.get("vhost")
+        login = log_in(
+            node.broker, name, password, is_local_request(request), node.auth_backends,
+            request.client.host if request.client else "", vhost and unquote(vhost),
+        )  # fmt: skip
         login.ensure(self.resource.required_tag)
         return login
 

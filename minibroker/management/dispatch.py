@@ -7,6 +7,7 @@ Neither this module nor the handlers import Starlette, so `directory_api` works 
 from __future__ import annotations
 
 from ..errors import AMQPError, MiniBrokerError
+from ..model.access import AnswerPending
 from .errors import ApiError, api_error_of, bad_request, not_found
 from .node import Node
 from .request import ApiRequest, ApiResponse, Handler, Resource, json_response
@@ -45,7 +46,7 @@ def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiRespon
     if request.names.get("node", request.node.name) != request.node.name:
         raise not_found()
     try:
-        found = handler(request)
+        found = _until_answered(handler, request)
         # A reported change must survive a kill. Fetched messages are returned in any case.
         failure = None if method in READ_METHODS else request.node.broker.write_out()
         if failure is not None and not isinstance(found, list):
@@ -60,6 +61,15 @@ def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiRespon
             raise  # a read request has no input that could be at fault
         # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
         raise bad_request(str(error.args[0] if isinstance(error, KeyError) else error)) from None
+
+
+def _until_answered(handler: Handler, request: ApiRequest) -> object:
+    """Run a handler, and repeat it if a check under the broker's lock requires a service."""
+    while True:
+        try:
+            return handler(request)
+        except AnswerPending as pending:
+            pending.fetch()
 
 
 def method_not_allowed(resource: Resource, method: str) -> ApiError:

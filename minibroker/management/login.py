@@ -21,13 +21,16 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
 
 from ..model.client_errors import Client
-from ..server.login import ONLY_FROM_LOCALHOST, failure_reason
+from ..server.login import ONLY_FROM_LOCALHOST, chain_login, failure_reason
 from ..server.served_broker import ServedBroker
+from ..server.settings import INTERNAL_ONLY, Chain
 from ..server.sockets import is_loopback
 from .errors import ApiError, bad_request, not_authorised
 
 if TYPE_CHECKING:
     from starlette.requests import HTTPConnection
+
+    from ..server.auth_chain import ChainLogin
 
 Tag: TypeAlias = Literal["management", "policymaker", "monitoring", "administrator"]
 
@@ -48,6 +51,8 @@ class Login:
 
     name: str = ""
     tags: frozenset[str] = frozenset()
+    chain: ChainLogin | None = None
+    """The login through `auth_backends`; `None` if only the broker's own users apply."""
 
     def has(self, tag: Tag) -> bool:
         """Return whether the user has a tag, or another tag that implies it."""
@@ -73,22 +78,34 @@ def credentials(header: str | None) -> tuple[str, bytes]:
     raise bad_request("malformed Authorization header")
 
 
-def log_in(broker: ServedBroker, name: str, password: bytes, is_local: bool) -> Login:
-    """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`."""
-    users = broker.users
+def log_in(  # noqa: PLR0913 -- the request's credentials and origin
+    broker: ServedBroker,
+    name: str,
+    password: bytes,
+    is_local: bool,
+    backends: Chain = INTERNAL_ONLY,
+    ip: str = "",
+    vhost: str | None = None,
+) -> Login:
+    """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`.
+
+    An HTTP backend also receives `ip` and the path's `vhost`, and blocks the calling thread.
+    """
+    users, chain, reason = broker.users, None, None
+    if backends != INTERNAL_ONLY:
+        chain = chain_login(broker, backends, ip, may_block=True)
+        reason = chain.log_in(name, password, {} if vhost is None else {"vhost": vhost})
     with broker._model.lock:
-        verified = users.verify(name, password)
+        verified = users.verify(name, password) if chain is None else reason is None
         allowed = is_local or name not in users.loopback
         users.attempts["http", verified and allowed] += 1
         if not verified:
-            _record_failure(broker, name, failure_reason(users, name))
+            _record_failure(broker, name, reason or failure_reason(users, name))
             raise _login_failed()
         if not allowed:
             _record_failure(broker, name, ONLY_FROM_LOCALHOST)
             raise not_authorised("User can only log in via localhost")
-        user = users.by_name.get(name)
-        # A broker without users has only the implicit `guest`, who is an administrator.
-        login = Login(name, frozenset({"administrator"}) if user is None else user.tags)
+        login = Login(name, users.tags_of(name) if chain is None else chain.tags, chain)
         if not login.has("management"):
             _record_failure(broker, name, "the user has no management tag")
     login.ensure("management")

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from ..clock import Clock
 from ..history import MessageHistory
-from ..model.access import TopicPermissions
+from ..model.access import Authorize, TopicPermissions
 from ..model.arguments import QueueKind
 from ..model.connection import Connection
 from ..model.contents import Moved, Peek, PeekedMessage
@@ -239,6 +239,12 @@ class ManagedBroker(ServedBroker, UserAdministration, VHostAdministration, Proto
 
     def connect(self, vhost: str, user: str) -> AbstractContextManager[Connection]:
         """Open an in-process connection, which closes on exit."""
+        ...
+
+    def _connect(
+        self, vhost: str, user: str, authorize: Authorize | None
+    ) -> AbstractContextManager[Connection]:
+        """Open an in-process connection whose permissions come from `authorize`."""
         ...
 
     def connections(self) -> list[Connection]:

@@ -25,6 +25,7 @@ class Node:
     def __init__(self, broker: ManagedBroker, settings: ServerSettings | None = None) -> None:
         self.broker = broker
         self.settings = settings or ServerSettings()
+        self.auth_backends = self.settings.management_auth_backends or self.settings.auth_backends
         self.samples = Samples(broker)
         self.rates = Rates()
         self.name = node_name()

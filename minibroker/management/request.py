@@ -13,9 +13,11 @@ from urllib.parse import parse_qsl
 
 from ..common.json_size import parse_json
 from ..errors import NotAllowed
+from ..model.access import Access
 from ..model.channel import Channel
 from ..model.exchanges import Exchange
 from ..model.queues import BaseQueue
+from ..model.users import IMPERSONATOR
 from ..model.vhost import VHost
 from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
@@ -125,13 +127,26 @@ class ApiRequest:
             raise ApiError(404, "not_found", "vhost_not_found")
         if not self._has_access(vhost):
             raise not_authorised(NO_ACCESS)
-        with self.broker.connect(vhost.name, self.login.name) as connection:
+        name, chain = self.login.name, self.login.chain
+        if chain is None:
+            opened = self.broker.connect(vhost.name, name)
+        else:
+            opened = self.broker._connect(vhost.name, name, chain.access)
+        with opened as connection:
             connection._listed = False
+            if chain is not None:
+                connection._may_impersonate = IMPERSONATOR in chain.tags
             yield connection.channel()
+
+    def access(self, vhost: VHost) -> Access:
+        """Return the user's access checks for a virtual host. Raises `NotAllowed`."""
+        if self.login.chain is not None:
+            return self.login.chain.access(vhost.name)
+        return self.broker.users.access(self.login.name, vhost.name, self.broker.profile)
 
     def _has_access(self, vhost: VHost) -> bool:
         try:
-            self.broker.users.access(self.login.name, vhost.name, self.broker.profile)
+            self.access(vhost)
         except NotAllowed:
             return False
         return True

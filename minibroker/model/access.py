@@ -7,7 +7,7 @@ Source: RabbitMQ documentation, "Access Control". Error texts and pattern matchi
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
@@ -24,6 +24,22 @@ MAX_CACHED_KEY = 255
 """The longest routing key that an `Access` caches. Only a `CC` or `BCC` header has longer ones."""
 EMPTY = "^$"
 """The meaning of an empty pattern, which matches no non-empty name."""
+
+
+class AnswerPending(Exception):
+    """A check requires an answer from an authentication service, and cannot wait for it.
+
+    The operation has had no effect, and must be repeated after `fetch`. This is not an `AMQPError`,
+    so no handler reports it as a refusal.
+    """
+
+    retry: Callable[[float], object]
+    """For a publish: publishes the message, given a timeout."""
+
+    def __init__(self, fetch: Callable[[], None]) -> None:
+        super().__init__()
+        self.fetch = fetch
+        """Blocks until the answer is known. Call it without the broker's lock."""
 
 
 def _compile_pattern(label: str, pattern: str) -> Matcher:
@@ -153,6 +169,9 @@ class Access:
     repeated check costs one lookup.
     """
 
+    is_external = False
+    """Whether a service decides, in which case every check may raise `AnswerPending`."""
+
     def __init__(
         self,
         user: str,
@@ -198,7 +217,7 @@ class Access:
         """
         if not self._profile.passive_declare_needs_permission:
             return
-        if not any(self.allows(verb, name) for verb in ("configure", "write", "read")):
+        if not any(self.allows(verb, name, kind) for verb in ("configure", "write", "read")):
             error = self._access_refused("configure", f"{kind} '{name or 'amq.default'}'")
             raise with_profile_hint(error, lambda other: not other.passive_declare_needs_permission)
 
@@ -220,7 +239,7 @@ class Access:
         if len(routing_key) <= MAX_CACHED_KEY:
             self._cache_allowed("topic", verb, exchange, routing_key)
 
-    def allows(self, verb: Verb, name: str) -> bool:
+    def allows(self, verb: Verb, name: str, kind: ResourceKind = "queue") -> bool:
         """Return whether the user has the permission `verb` on a queue or exchange."""
         if not self.restricted or (verb, name) in self._allowed:
             return True
@@ -230,18 +249,29 @@ class Access:
         self._cache_allowed(verb, name)
         return True
 
+    def prepare(self, verb: Verb, kind: str, name: str, routing_key: str | None = None) -> None:
+        """Ask a service now for a check that will follow `freeze`. A denial raises nothing yet."""
+
+    def freeze(self) -> None:
+        """Stop raising `AnswerPending`, because the connection is closing and cannot wait."""
+
+    def forget(self) -> None:
+        """Discard the answers that a service has given."""
+
     def _cache_allowed(self, *key: str) -> None:
         if len(self._allowed) >= CACHE_SIZE:
             self._allowed.clear()
         self._allowed.add(key)
 
-    def _access_refused(self, verb: Verb, resource: str) -> AccessRefused:
+    def _access_refused(self, verb: Verb, resource: str, detail: str = "") -> AccessRefused:
         prefix = f"{verb} access" if self._profile.access_texts_with_verb else "access"
         return AccessRefused(
-            f"{prefix} to {resource} in vhost '{self.vhost}' refused for user '{self.user}'"
+            f"{prefix} to {resource} in vhost '{self.vhost}' refused for user '{self.user}'{detail}"
         )
 
 
+Authorize: TypeAlias = Callable[[str, str | None], Access]
+"""Returns a user's checks, given a virtual host and any MQTT client ID. Raises `NotAllowed`."""
 UNRESTRICTED = Access("", "", get_profile(), None)
 """Access without any checks, for connections to a broker that has no users."""
 UNRESTRICTED.restricted = False

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..common.indexed_dict import IndexedDict
 from ..errors import AMQPError, ConnectionForced, NotAllowed
-from .access import Access
+from .access import Access, Authorize
 from .alarm import MemoryAlarm, ProcessAlarm
 from .client_errors import ClientErrors
 from .commits import AtomicJobs
@@ -174,8 +174,12 @@ class BrokerModel:
 
     # -- Connections
 
-    def admit(self, name: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
+    def admit(
+        self, name: str, user: str, client_id: str | None = None, authorize: Authorize | None = None
+    ) -> tuple[VHost, Access]:
         """Check a new connection and return its virtual host and access checks.
+
+        `authorize` replaces the permissions of the broker's own users.
 
         Raises `NotAllowed` if the virtual host does not exist, the user has no access to it, or a
         connection limit is reached.
@@ -183,7 +187,10 @@ class BrokerModel:
         vhost = self.vhosts.get(name)
         if vhost is None:
             raise NotAllowed(f"vhost {name} not found")
-        access = self.users.access(user, name, self.profile, client_id)
+        if authorize is None:
+            access = self.users.access(user, name, self.profile, client_id)
+        else:
+            access = authorize(name, client_id)
         check_connection_limits(vhost, user, self.users.max_connections(user))
         return vhost, access
 
@@ -196,7 +203,7 @@ class BrokerModel:
         permissions, topics = user.permissions.get(vhost), user.topics.get(vhost, ())
         for connection in self.vhosts[vhost].connections:
             is_trusted = connection._server_connection is None and not connection.access.restricted
-            if connection.user != name or is_trusted:
+            if connection.user != name or is_trusted or connection.access.is_external:
                 continue
             client_id = connection._client_id
             connection.access = Access(name, vhost, self.profile, permissions, topics, client_id)

@@ -26,7 +26,7 @@ from ..wire.amqp.encoded_properties import EncodedProperties
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
-from .access import ResourceKind
+from .access import AnswerPending, ResourceKind
 from .ack_timeouts import AckTimeouts, ack_timeout_for
 from .admission import PublishDeferred, wait_until_admitted
 from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
@@ -115,6 +115,7 @@ class Channel:
         "_last_queue",
         "_last_tag",
         "_on_publish",
+        "_pending_suffix",
         "_prefetch",
         "_published",
         "_reply_queue",
@@ -203,6 +204,8 @@ class Channel:
         """The largest body for the fast path, which checks neither limits nor disk space."""
         self.defers_publishes = False
         """Whether the channel's server handles `PublishDeferred`."""
+        self._pending_suffix = ""
+        """The generated part of the queue name that a service is being asked about."""
         self._role = PRODUCER
         """The role that a network client has given the message that is being published."""
         self._on_publish: PublishObserver | None = None
@@ -315,7 +318,7 @@ class Channel:
         with self.lock:
             self._ensure_open()
             name = normalize_name("queue name", name)
-            server_named = not name and not passive
+            server_named, suffix = not name and not passive, ""
             declaration = QueueDeclaration(
                 name,
                 durable=durable,
@@ -327,8 +330,14 @@ class Channel:
             )
             if server_named:
                 prefix = parse_name_prefix(declaration, self.vhost.profile)
-                declaration.name = (prefix or SERVER_NAMED_PREFIX) + self.vhost.broker.unique_name()
-            queue = self.vhost.declarations.declare_queue(declaration, self.connection, passive)
+                suffix = self._pending_suffix or self.vhost.broker.unique_name()
+                declaration.name = (prefix or SERVER_NAMED_PREFIX) + suffix
+                self._pending_suffix = ""
+            try:
+                queue = self.vhost.declarations.declare_queue(declaration, self.connection, passive)
+            except AnswerPending:
+                self._pending_suffix = suffix
+                raise
             self._last_queue = declaration.name
             if queue is None:
                 return DeclareOk(declaration.name, 0, 1)
@@ -643,7 +652,7 @@ class Channel:
                 self._transaction.publish(message, mandatory)
                 self.exchanges[exchange].published += 1
                 return 0
-        except PublishDeferred as deferred:
+        except (PublishDeferred, AnswerPending) as deferred:
             arguments = exchange, routing_key, body, properties, mandatory
             deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)
             raise

@@ -187,6 +187,8 @@ class Connection:
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             check_channel_limits(self.vhost.broker, self.user)
+            if self.access.is_external:  # RabbitMQ caches a service's answers per channel
+                self.access.forget()
             self._channels_opened += 1
             channel = self._channel_type(self, self._channels_opened if number is None else number)
             self.channels.append(channel)

@@ -14,7 +14,7 @@ from ..errors import AccessRefused, NotFound, PreconditionFailed, ResourceLocked
 from ..wire.amqp import encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PSEUDO_QUEUE
-from .access import ResourceKind
+from .access import AnswerPending, ResourceKind
 from .arguments import (
     QueueDeclaration,
     check_equivalent_exchange,
@@ -221,8 +221,12 @@ class Declarations:
         encode_table(declaration.arguments)
         settings = parse_queue(declaration, self.vhost.profile)
         if settings.dead_letter_exchange is not None:
-            connection.access.check("read", "queue", name)
-            connection.access.check("write", "exchange", settings.dead_letter_exchange)
+            try:
+                connection.access.check("read", "queue", name)
+                connection.access.check("write", "exchange", settings.dead_letter_exchange)
+            except AnswerPending:
+                self.vhost.broker.churn.queue_declared -= 1  # the repetition counts it
+                raise
         check_queue_limits(self.vhost, name)
         self._check_memory(f"queue '{name}'")
         self._warn_of_negative_delivery_limit(declaration)

@@ -109,7 +109,20 @@ class Users:
         """Return whether a user exists, counting the implicit `guest` of a broker without users."""
         return name in self.by_name if self.by_name else self.implicit_guest and name == GUEST
 
+    def tags_of(self, name: str) -> frozenset[str]:
+        """Return the tags of a user that exists. The implicit `guest` is an administrator."""
+        user = self.by_name.get(name)
+        return frozenset({"administrator"}) if user is None else user.tags
+
+    def refuses(self, name: str) -> bool:
+        """Return whether a login must fail whatever its credentials. For the test kit's faults."""
+        return False
+
     def verify(self, name: str, password: bytes) -> bool:
+        """Return whether a login with this password succeeds."""
+        return not self.refuses(name) and self.has_password(name, password)
+
+    def has_password(self, name: str, password: bytes) -> bool:
         """Return whether a password is correct. Takes equally long for an unknown user.
 
         As in RabbitMQ, an empty password is never correct, even if the stored hash matches it.

@@ -14,15 +14,17 @@ from ..common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .hosting import HostedServer, Serving
+    from .http_auth import HttpAuth
     from .listener import Server
     from .settings import ServerSettings
 
-__all__ = ["HostedServer", "Server", "ServerSettings", "Serving"]
+__all__ = ["HostedServer", "HttpAuth", "Server", "ServerSettings", "Serving"]
 
 __getattr__ = lazy_getattr(
     __name__,
     {
         "HostedServer": "hosting",
+        "HttpAuth": "http_auth",
         "Server": "listener",
         "ServerSettings": "settings",
         "Serving": "hosting",

@@ -11,6 +11,7 @@ import re
 from abc import abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ from ..errors import (
     PublisherRefused,
     SyntaxInvalid,
 )
+from ..model.access import AnswerPending
 from ..model.admission import JOBS_ARE_BLOCKED, PublishDeferred
 from ..model.channel import Channel
 from ..model.commits import Committed
@@ -161,6 +163,8 @@ class MethodConnection(ServerConnection):
                 self._open_channel(number, method)
         except AMQPError as error:
             self.handle_error(channel, error, *ids)
+        except AnswerPending as pending:
+            self.wait_for(pending, partial(self.dispatch, number, ids, decode))
 
     def handle_error(
         self, channel: ServerChannel | None, error: AMQPError, class_id: int, method_id: int
@@ -222,11 +226,19 @@ class MethodConnection(ServerConnection):
             and journal.committer.admit_copy(publish.size)
         )
 
-    def _retry(self, channel: ServerChannel, publish: PublishDeferred) -> None:
+    def _retry(self, channel: ServerChannel, publish: PublishDeferred | AnswerPending) -> None:
         try:
             publish.retry(ADMITTED)
         except AMQPError as error:
             self.handle_error(channel, error, 60, 40)
+        except AnswerPending as pending:
+            self.publish_after(channel, pending)
+        except (TypeError, ValueError) as error:  # properties that cannot be stored
+            self.fail(SyntaxInvalid(str(error)), 60, 40)
+
+    def publish_after(self, channel: ServerChannel, pending: AnswerPending) -> None:
+        """Repeat an interrupted publish when the authentication service has answered."""
+        self.wait_for(pending, partial(self._retry, channel, pending))
 
     def is_behind_parked(self, number: object) -> bool:
         """Return whether a channel has a parked publish, which then holds up all further input."""
@@ -251,6 +263,8 @@ class MethodConnection(ServerConnection):
             with self.lock:
                 self.poll_broker()
                 for number, (channel, publish) in list(self.parked.items()):
+                    if self.is_waiting or self._repeat is not None:
+                        break
                     if number in self.parked and not self._must_wait_for_space(publish):
                         del self.parked[number]
                         self._retry(channel, publish)
@@ -281,7 +295,10 @@ class MethodConnection(ServerConnection):
         if self.deferred is not None:
             deferred, self.deferred = self.deferred, None
             self._retry(*deferred)
-        self.consume(data)
+        if self.is_waiting:
+            self.hold(data)
+        else:
+            self.consume(data)
 
     # -- Methods on channel 0 and on channels that are not open
 
@@ -528,6 +545,11 @@ class ServerChannel:
             except AMQPError as error:
                 self.model._report_refusal(error, exchange, key, properties, size)
                 raise
+            except AnswerPending as pending:
+                count = partial(self.count_content, exchange, key, properties, size)
+                pending.retry = lambda _: self.closing or count()
+                self.connection.publish_after(self, pending)
+                return
         encoded = len(properties.encoded or properties.packed or b"")
         is_small = encoded <= SMALL_PROPERTIES
         self.counted = size + (

@@ -543,10 +543,7 @@ class _Socket(asyncio.BufferedProtocol):
                 data = self._detect_protocol(self._first_bytes + data)
             self._handle(self.protocol.receive, data)
             if not self._logged_in and self.protocol.user:
-                self._logged_in = True
-                self.server._pending_logins.discard(self)
-                if self.via_directory and isinstance(self.protocol, MethodConnection):
-                    self._directory_output = DirectoryOutput(self.protocol)
+                self._on_login()
         if self.server._pacer is not None:
             self.server._pacer.record_read(
                 nbytes, self.protocol.publishes, self.protocol.awaits_reply
@@ -555,6 +552,12 @@ class _Socket(asyncio.BufferedProtocol):
         if self._reads >= MAX_READS_PER_ITERATION or not self.protocol.reading:
             self._pause_reading()
         self.server._mark_dirty(self)
+
+    def _on_login(self) -> None:
+        self._logged_in = True
+        self.server._pending_logins.discard(self)
+        if self.via_directory and isinstance(self.protocol, MethodConnection):
+            self._directory_output = DirectoryOutput(self.protocol)
 
     def _handle(self, handler: Callable[[Received], None], argument: Received) -> None:
         try:
@@ -670,6 +673,8 @@ class _Socket(asyncio.BufferedProtocol):
         self._update_reading()
 
     def _update_reading(self) -> None:
+        if not self._logged_in and self.protocol.user:  # after the answer of a service
+            self._on_login()
         if not self.protocol.reading:
             self._pause_reading()
         elif self._reading_paused:

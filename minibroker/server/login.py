@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from ..errors import CommandInvalid
 from ..model.declare import MAX_NAME_BYTES
@@ -11,7 +12,10 @@ from ..model.users import DIRECTORY_USER, GUEST, Users
 from .certificates import user_name
 from .sasl import PASSWORD_READERS, LoginRefused, Peer
 from .served_broker import ServedBroker
-from .settings import MECHANISMS, ServerSettings
+from .settings import INTERNAL_ONLY, MECHANISMS, Chain, ServerSettings
+
+if TYPE_CHECKING:
+    from .auth_chain import ChainLogin
 
 ONLY_FROM_LOCALHOST = "the user can only connect from localhost"
 
@@ -21,7 +25,7 @@ class Authenticator:
     """Decides how one client may log in, and verifies its credentials.
 
     Each login method counts the attempt and returns the user name, or logs the reason for the
-    failure and raises `LoginRefused`.
+    failure and raises `LoginRefused`. With an HTTP backend it may also raise `AnswerPending`.
     """
 
     broker: ServedBroker
@@ -29,6 +33,10 @@ class Authenticator:
     peer: Peer
     log_refusal: Callable[[str, str], None]
     """Receives the user name and the reason of a failed login."""
+    context: dict[str, str] = field(default_factory=dict)
+    """The `vhost` and `client_id` that an HTTP backend receives, if the login names them."""
+    chain: ChainLogin | None = None
+    """The login through `auth_backends`; `None` if only the broker's own users apply."""
 
     @property
     def mechanisms(self) -> list[str]:
@@ -73,6 +81,8 @@ class Authenticator:
 
     def with_password(self, mechanism: str, name: str, password: bytes) -> str:
         """Log in with a user name and a password."""
+        if self.settings.auth_backends != INTERNAL_ONLY:
+            return self._with_chain(mechanism, name, password)
         if not self.broker.users.verify(name, password):
             raise self._refusal(mechanism, name, failure_reason(self.broker.users, name))
         return self._admit(mechanism, name)
@@ -81,6 +91,8 @@ class Authenticator:
         """Log in as the user that the client's verified certificate names."""
         source = self.settings.cert_login_from
         name = user_name(self.peer.certificate or {}, source)
+        if self.settings.auth_backends != INTERNAL_ONLY:
+            return self._with_chain("EXTERNAL", name, None)
         if not self.broker.users.exists(name):
             part = source.replace("_", " ") if "_" in source else f"alternative name ({source})"
             reason = f"the certificate's {part} does not match any user"
@@ -91,12 +103,22 @@ class Authenticator:
         """Log a client without credentials in as `name`, which is empty if that is not allowed."""
         if not name:
             raise self._refusal(mechanism, "", "no credentials, and anonymous logins are disabled")
+        password = self._anonymous_password(name)
+        if self.settings.auth_backends != INTERNAL_ONLY:
+            return self._with_chain(mechanism, name, password)
         if not self.broker.users.exists(name):
             raise self._refusal(mechanism, name, "the user for anonymous logins does not exist")
-        password = self._anonymous_password(name)
         if password is None:
             return self._admit(mechanism, name)
         return self.with_password(mechanism, name, password)
+
+    def _with_chain(self, mechanism: str, name: str, password: bytes | None) -> str:
+        if self.chain is None:
+            ip = self.peer.address[0] if self.peer.address else ""
+            self.chain = chain_login(self.broker, self.settings.auth_backends, ip)
+        if reason := self.chain.log_in(name, password, self.context):
+            raise self._refusal(mechanism, name, reason)
+        return self._admit(mechanism, name)
 
     def _admit(self, mechanism: str, name: str) -> str:
         if name in self.broker.users.loopback and not self.peer.loopback:
@@ -109,6 +131,13 @@ class Authenticator:
         self.broker.users.attempts[self.peer.protocol, False] += 1
         self.log_refusal(name[:MAX_NAME_BYTES], reason)
         return LoginRefused(mechanism, name, reason)
+
+
+def chain_login(broker: ServedBroker, chain: Chain, ip: str, may_block: bool = False) -> ChainLogin:
+    """Create a `ChainLogin`, whose module only a server with an HTTP backend imports."""
+    from .auth_chain import ChainLogin  # noqa: PLC0415 -- see above
+
+    return ChainLogin(broker, chain, ip, may_block)
 
 
 def failure_reason(users: Users, name: str) -> str:

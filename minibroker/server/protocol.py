@@ -11,13 +11,17 @@ Connections", for blocked publishers.
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable
 from enum import Enum
+from functools import partial
 from typing import Protocol, cast
 
-from ..errors import AMQPError, ConnectionForced, ResourceError
+from ..errors import AMQPError, ConnectionForced, InternalError, ResourceError
+from ..model.access import AnswerPending
 from ..model.client_errors import Client, client_name
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
+from ..model.users import IMPERSONATOR
 from ..wire.amqp.constants import (
     BLOCKED_DETAIL,
     MARKS_JOBS,
@@ -151,6 +155,9 @@ class ServerConnection(AbstractServerConnection):
         """Input postponed to a later event-loop iteration; `None` while reading normally."""
         self._blocked = False
         """Whether the input is postponed because of flow control."""
+        self.is_waiting = False
+        """Whether the input is postponed until an authentication service answers."""
+        self._repeat: Callable[[], object] | None = None
         self._quiet_until = 0
         """The time before which no further blocked notification is sent."""
         self._blocked_timer = shared.timers.new(self._notify_blocked_later)
@@ -224,6 +231,8 @@ class ServerConnection(AbstractServerConnection):
         if self.user or len(data) <= left:
             return data[left:]
         with self.lock:
+            if self.held is not None and self.authenticator.chain is not None:
+                return data[left:]  # postponed with the login, and nothing more is read
             self.hang_up(f"the client sent more than {self.login_budget} bytes without logging in")
         return b""
 
@@ -281,12 +290,16 @@ class ServerConnection(AbstractServerConnection):
         return self._answered
 
     def log_in(self, mechanism: str, response: bytes) -> None:
-        """Authenticate the client. Raises the errors of `Authenticator.authenticate`."""
-        self.user = self.authenticator.authenticate(mechanism, response)
+        """Authenticate the client once. Raises the errors of `Authenticator.authenticate`."""
+        self.user = self.user or self.authenticator.authenticate(mechanism, response)
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
-        """Open the model connection to a virtual host. Raises `NotAllowed`."""
-        self.model = model = self.broker._attach(vhost, self.user, client_id, self)
+        """Open the model connection to a virtual host. Raises `NotAllowed` or `AnswerPending`."""
+        chain = self.authenticator.chain
+        authorize = None if chain is None else chain.access
+        self.model = model = self.broker._attach(vhost, self.user, client_id, self, authorize)
+        if chain is not None:
+            model._may_impersonate = IMPERSONATOR in chain.tags
         model._send_budget = self.delivery_capacity()
         properties = self.client_properties
         library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
@@ -345,6 +358,63 @@ class ServerConnection(AbstractServerConnection):
     def full(self) -> bool:
         """Whether the unwritten replies have reached the limit at which input is postponed."""
         return self.reply_bytes >= MAX_REPLY_BACKLOG
+
+    # -- Authentication services
+
+    def wait_for(self, pending: AnswerPending, repeat: Callable[[], object] | None = None) -> None:
+        """Postpone all input until a service has answered, then call `repeat` and continue.
+
+        With an HTTP backend, a login, `attach` and any operation that checks a permission can raise
+        `AnswerPending`, once for each unknown answer. A protocol must:
+
+        - Catch it, undo its own effects so far, and call this method. The model has had none.
+        - Stop handling input while `is_waiting`, and pass the rest to `hold`. Without `repeat`, the
+          rest must start with the interrupted frame.
+        - Ask the same question when it repeats, so it must keep any name that it has generated.
+        - Not check permissions outside of input handling, except with `Access.prepare` and
+          `Access.freeze` while it closes.
+
+        If `repeat` raises `AnswerPending`, it is called again. An `AMQPError` goes to `fail`.
+        """
+        from .auth_chain import THREADS  # noqa: PLC0415 -- already loaded by the login
+
+        self.is_waiting, self._repeat = True, repeat
+        self.held, self.heartbeats.paused = self.held or b"", True
+        if self.model is None:  # the next backend must get its turn after a timeout
+            self._deadline.clear()
+        THREADS.submit(partial(self._fetch_answer, pending, self.now()))
+
+    def _fetch_answer(self, pending: AnswerPending, asked_at: int) -> None:
+        """Wait for the service in a worker thread, then have the socket's owner resume."""
+        try:
+            if self.is_waiting:
+                pending.fetch()
+        except Exception as error:  # noqa: BLE001 -- reported
+            self.broker._model.on_error("asking the authentication service", error)
+            self.fail(InternalError("internal error; see the broker's log"))
+        with self.lock:
+            if self.is_waiting:
+                self.is_waiting = False
+                if self.model is None:
+                    self.login_deadline += self.now() - asked_at
+                    self.set_deadline(self.settings.handshake_timeout, self._timeout_reason)
+                self.owner.wake()
+
+    def _resume_after_answer(self, data: bytes) -> None:
+        repeat, self._repeat = self._repeat, None
+        try:
+            if repeat is not None:
+                repeat()
+        except AnswerPending as pending:
+            self.wait_for(pending, repeat)
+        except AMQPError as error:
+            self.fail(error)
+        if self.held is not None:
+            self.held += data
+        elif self.state is not CLOSED:
+            self.consume_held(data)
+        if not self.is_waiting and self.authenticator.chain is not None:
+            self.authenticator.chain.answers.clear()
 
     # -- Flow control
 
@@ -412,6 +482,8 @@ class ServerConnection(AbstractServerConnection):
 
     def resume(self) -> None:
         """Handle the postponed input, first notifying the client if it was reported as blocked."""
+        if self.is_waiting:
+            return
         data, self.held, self._blocked = self.held, None, False
         if data is None:
             return
@@ -422,7 +494,10 @@ class ServerConnection(AbstractServerConnection):
             self.send_unblocked()
             self._quiet_until = self.now() + QUIET_PERIOD
         self.blocked_sent = False
-        self.consume_held(data)
+        if self.authenticator.chain is None:
+            self.consume_held(data)
+        else:
+            self._resume_after_answer(data)
 
     # -- Timers
 
@@ -508,6 +583,7 @@ class ServerConnection(AbstractServerConnection):
 
     def close_model(self) -> None:
         """Encode the remaining deliveries and events, then close the model connection."""
+        self.is_waiting, self._repeat = False, None
         if self.model is not None:
             self.drain()
             self.model._needs_wakeup = False
@@ -556,6 +632,7 @@ class ServerConnection(AbstractServerConnection):
         self._deadline.clear()
         self.heartbeats.stop()
         self.held, self._blocked = None, False
+        self.is_waiting, self._repeat = False, None
         self._blocked_timer.clear()
         self._partial = []
         self.incomplete.clear()

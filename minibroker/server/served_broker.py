@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from ..model.access import Authorize
 from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.contents import Peek
@@ -49,7 +50,12 @@ class ServedBroker(Protocol):
         ...
 
     def _attach(
-        self, vhost: str, user: str, client_id: str | None, served: AbstractServerConnection
+        self,
+        vhost: str,
+        user: str,
+        client_id: str | None,
+        served: AbstractServerConnection,
+        authorize: Authorize | None,
     ) -> Connection:
         """Open the model connection for a network client."""
         ...

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from ..model.users import GUEST
 from .certificates import NAME_SOURCE
 
+if TYPE_CHECKING:
+    from .http_auth import HttpAuth
+
+Backend: TypeAlias = 'Literal["internal"] | HttpAuth'
+Chain: TypeAlias = "tuple[Backend | tuple[Backend, Backend], ...]"
+INTERNAL_ONLY: Chain = ("internal",)
 RANGES = {
     "channel_max": (0, 0xFFFF),
     "heartbeat": (0, 0xFFFF),
@@ -71,6 +79,9 @@ class ServerSettings:
         web_stomp_binary: Whether STOMP over WebSocket sends only binary messages. Otherwise a frame
             is a text message if it is valid UTF-8.
         web_stomp_http_auth: Whether a WebSocket's `Authorization` header logs its STOMP client in.
+        auth_backends: The backends that a login tries in turn: `"internal"` for the broker's own
+            users, or an `HttpAuth`. In a pair, the first authenticates and the second authorizes.
+        management_auth_backends: The backends of the HTTP API, if they differ.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -136,8 +147,15 @@ class ServerSettings:
     """Whether STOMP over WebSocket sends only binary messages."""
     web_stomp_http_auth: bool = False
     """Whether a WebSocket's `Authorization` header logs its STOMP client in."""
+    auth_backends: Chain = INTERNAL_ONLY
+    """The backends that a login tries in turn."""
+    management_auth_backends: Chain | None = None
+    """The backends of the HTTP API; `None` uses `auth_backends`."""
 
     def __post_init__(self) -> None:
+        _check_chain("auth_backends", self.auth_backends)
+        if self.management_auth_backends is not None:
+            _check_chain("management_auth_backends", self.management_auth_backends)
         for name, (minimum, maximum) in RANGES.items():
             value = getattr(self, name)
             if not minimum <= value <= maximum and (name != "frame_max" or value):
@@ -154,6 +172,17 @@ class ServerSettings:
             parse_name_source(self.cert_login_from)
         except ValueError as error:
             raise ValueError(f"cert_login_from: {self.cert_login_from!r}: {error}") from None
+
+
+def _check_chain(name: str, chain: Sequence[object]) -> None:
+    if chain == INTERNAL_ONLY:
+        return
+    from .http_auth import HttpAuth  # noqa: PLC0415 -- loads http.client
+
+    for entry in chain or [None]:
+        pair = entry if isinstance(entry, tuple) and len(entry) == 2 else [entry]
+        if not all(each == "internal" or isinstance(each, HttpAuth) for each in pair):
+            raise ValueError(f"{name} must be a tuple of 'internal', HttpAuth or pairs of them")
 
 
 def parse_name_source(text: str) -> str:

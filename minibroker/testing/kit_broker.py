@@ -16,7 +16,7 @@ from ..clock import Clock, ManualClock
 from ..common.advice import warn_at
 from ..common.urls import read_url
 from ..errors import AccessRefused, ConnectionForced
-from ..model.access import Access
+from ..model.access import Access, Authorize
 from ..model.connection import Connection
 from ..model.profile import DEFAULT, Profile
 from ..model.users import GUEST
@@ -191,12 +191,14 @@ class TestBroker(Broker, VHostInspector):
                 )
             return super().connect(vhost, user)
 
-    def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
+    def _admit(
+        self, vhost: str, user: str, client_id: str | None, authorize: Authorize | None
+    ) -> tuple[VHost, Access]:
         if self.killed:
             raise ConnectionForced(
                 "the broker was killed by the test: call restart() to start it again"
             )
-        return super()._admit(vhost, user, client_id)
+        return super()._admit(vhost, user, client_id, authorize)
 
     def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"

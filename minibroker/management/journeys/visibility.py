@@ -37,7 +37,9 @@ class Viewer:
             return True
         allowed = self._readable.get(name)
         if allowed is None:
-            allowed = self._readable[name] = self._access.allows("read", name)
+            is_exchange = name in self.vhost.exchanges and name not in self.vhost.queues
+            allowed = self._access.allows("read", name, "exchange" if is_exchange else "queue")
+            self._readable[name] = allowed
         return allowed
 
     def journey(self, root: Trail) -> Journey | None:

@@ -62,11 +62,10 @@ def _snapshot(request: ApiRequest, history: MessageHistory | None) -> Snapshot:
 
 def _viewers(request: ApiRequest) -> dict[str, Viewer]:
     """Return the user's permissions in each requested virtual host. No tag replaces them."""
-    broker, found = request.broker, {}
+    found = {}
     for vhost in request.vhosts():
         with suppress(NotAllowed):
-            access = broker.users.access(request.login.name, vhost.name, broker.profile)
-            found[vhost.name] = Viewer(vhost, access)
+            found[vhost.name] = Viewer(vhost, request.access(vhost))
     if "vhost" in request.names and not found:
         raise not_authorised(NO_ACCESS)
     return found
@@ -151,11 +150,10 @@ def _number(request: ApiRequest, name: str) -> int | None:
 
 def _reads_everything(request: ApiRequest) -> bool:
     """Return whether the user may see every message, and therefore how many were evicted."""
-    broker, name = request.broker, request.login.name
     try:
         return all(
-            Viewer(vhost, broker.users.access(name, vhost.name, broker.profile)).reads_all
-            for vhost in list(broker.vhosts.values())
+            Viewer(vhost, request.access(vhost)).reads_all
+            for vhost in list(request.broker.vhosts.values())
         )
     except NotAllowed:
         return False

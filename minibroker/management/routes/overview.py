@@ -96,7 +96,8 @@ def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
 
 def _whoami(request: ApiRequest) -> object:
     login = request.login
-    return {"name": login.name, "tags": list(login.tags), "is_internal_user": True}
+    is_internal = login.chain is None or login.chain.is_internal
+    return {"name": login.name, "tags": list(login.tags), "is_internal_user": is_internal}
 
 
 def _version(request: ApiRequest) -> object:
@@ -107,7 +108,7 @@ def _check_login(request: ApiRequest) -> object:
     """Check the credentials in a login form. No session is created: every request carries them."""
     form = parse_qs(request.content.decode(errors="replace"), keep_blank_values=True)
     name, password = (form.get(field, [""])[0] for field in ("username", "password"))
-    log_in(request.broker, name, password.encode(), request.is_local)
+    log_in(request.broker, name, password.encode(), request.is_local, request.node.auth_backends)
     return "ok"
 
 

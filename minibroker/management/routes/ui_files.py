@@ -11,9 +11,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..login import is_local_request
+from ..node import Node
 from ..request import Resource
 from .cli_download import INDEX, rabbitmqadmin_script
 
@@ -80,8 +80,11 @@ def _file(path: str, content: bytes, kind: str) -> Route:
     return Route(path, answer)
 
 
-def allows_auto_login(broker: ServedBroker) -> bool:
+def allows_auto_login(node: Node) -> bool:
     """Return whether `guest` has the default password and all listeners are local-only."""
+    broker = node.broker
+    if "internal" not in node.auth_backends:
+        return False
     with broker._model.lock:
         return broker.users.verify("guest", b"guest") and all(
             each.port == 0 or each.address in {"127.0.0.1", "::1"} for each in broker._listeners

@@ -146,9 +146,13 @@ class ClientWebSocket:
                 continue
             for at in range(0, len(data) or 1, SLICE_SIZE):
                 self._receive(data[at : at + SLICE_SIZE])
-                if self._connection.model is not None:
-                    mark_logged_in(self._socket.scope)
+                self._note_login()
                 await self._flush()
+            self._note_login()  # an authentication service answers during the flush
+
+    def _note_login(self) -> None:
+        if self._connection.model is not None:
+            mark_logged_in(self._socket.scope)
 
     async def _flush(self) -> None:
         """Wait until the output is written and the connection is ready for more input."""

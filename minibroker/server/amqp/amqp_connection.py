@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 
 from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
+from ...model.access import AnswerPending
 from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
@@ -81,7 +82,7 @@ class AMQPConnection(MethodConnection):
         channel = self.channels.get(number)
         if channel is None or channel.content is not None or channel.closing or len(data) - at < 21:
             return at  # 21 bytes is the size of an ack, and every publish is longer
-        if self.deferred is not None or number in self.parked:
+        if self.deferred is not None or number in self.parked or self.is_waiting:
             return at
         size, code = _read_head(data, at + 3)
         after = at
@@ -90,6 +91,9 @@ class AMQPConnection(MethodConnection):
                 after = self.publisher.run(channel, data, at, self.deliveries.max_body_per_frame)
             except AMQPError as error:
                 self.handle_error(channel, error, 60, 40)
+                after = self.publisher.at
+            except AnswerPending as pending:
+                self.publish_after(channel, pending)
                 after = self.publisher.at
         elif code == ACK and size == ACK_SIZE and data[at + 20] == FRAME_END:
             after = self._handle_acks(channel, data, at)
@@ -114,7 +118,9 @@ class AMQPConnection(MethodConnection):
         return at
 
     def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
-        """Handle one frame, or return `LATER` if flow control blocks it."""
+        """Handle one frame, or return `LATER` if it must wait."""
+        if self.is_waiting:
+            return LATER
         if (
             self.deferred is not None
             or (self.parked and self.is_behind_parked(number))
@@ -161,6 +167,8 @@ class AMQPConnection(MethodConnection):
             channel.handle_content(kind, payload)
         except AMQPError as error:
             self.handle_error(channel, error, *ids)
+        except AnswerPending as pending:
+            self.publish_after(channel, pending)
 
     def send(self, number: int, method: MethodRecord) -> None:
         """Queue a method for sending. A publisher confirm bypasses the generic encoder."""

@@ -16,6 +16,7 @@ from ...errors import (
     ResourceError,
     UnexpectedFrame,
 )
+from ...model.access import AnswerPending
 from ...model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import Entry
 from ...wire.amqp.constants import PROTOCOL_HEADER
@@ -129,8 +130,11 @@ class AMQP1Connection(ServerConnection):
                 self._handle_frame(found)
             except AMQPError as error:
                 self.fail(error)
+            except AnswerPending as pending:
+                self.wait_for(pending)
+                after = at
             at = after
-            if self.full:
+            if self.full or self.is_waiting:
                 self.hold(data[at:])
                 return
         if self.state is not CLOSED and at < len(data):

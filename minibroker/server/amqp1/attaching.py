@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, FrameInvalid, InternalError
+from ...model.access import AnswerPending
 from ...model.direct_reply import is_reply_address
 from ...model.queues import BaseQueue
 from ...wire.amqp1.records import Attach, Coordinator, Detach, Released, Source, Target, record_of
@@ -101,6 +102,9 @@ def _create_link(session: Session, request: Attach, answer: Attach) -> Link:
     except AMQPError:
         session.delete_dynamic(dynamic_queue)
         raise
+    except AnswerPending:
+        session.pending_node = dynamic_queue
+        raise
     link.dynamic_queue = dynamic_queue
     return link
 
@@ -190,7 +194,9 @@ def _create_dynamic_node(session: Session, request: Attach, terminus: Source | T
         )  # a channel has one reply address; a session, many
         assert queue is not None
     elif TEMPORARY in kinds:
-        queue = model.vhost.queues[model.declare_queue(durable=True, exclusive=True).queue]
+        queue, session.pending_node = session.pending_node, None
+        if queue is None:
+            queue = model.vhost.queues[model.declare_queue(durable=True, exclusive=True).queue]
     else:
         raise ConditionError(
             NOT_IMPLEMENTED,

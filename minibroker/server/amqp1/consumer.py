@@ -180,8 +180,10 @@ class ConsumerLink(OutgoingLink):
 
     def cancelled(self) -> None:
         """Detach the link, because it has lost its read permission or its queue."""
+        access = self.session.model.connection.access
         try:
-            self.session.model.connection.access.check("read", "queue", self.consumer.queue.name)
+            if not access.is_external:  # a service's answers never cancel a consumer
+                access.check("read", "queue", self.consumer.queue.name)
         except AccessRefused as error:
             self.session.detach(self, error)
         else:

@@ -67,12 +67,15 @@ class ResponseLink(OutgoingLink):
         if record.drain or record.echo:
             self.report_flow(0, bool(record.drain))
 
-    def spend_credit(self) -> None:
-        """Use one credit for a response before its request runs, or raise `ConditionError`."""
+    def check_credit(self) -> None:
+        """Raise `ConditionError` unless there is credit for a response."""
         if not self._credit:
             raise ConditionError(
                 PRECONDITION_FAILED, "insufficient credit on the response link for this request"
             )
+
+    def spend_credit(self) -> None:
+        """Use one credit for a response."""
         self._credit -= 1
         self._count = (self._count + 1) % SERIAL_MODULUS
 
@@ -102,10 +105,11 @@ class RequestLink(IncomingLink):
         request_properties = request.properties
         body = None if request.is_data else decode(request.body)[0]
         value = body.value if isinstance(body, Described) else request.body or None
-        pair.spend_credit()
+        pair.check_credit()
         status, answer = _execute(
             self.session, request_properties.subject or "", request_properties.to or "", value
         )
+        pair.spend_credit()
         response_properties = MessageProperties(
             subject=str(status), correlation_id=request_properties.message_id
         )

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeAlias
 
-from ...errors import AccessRefused, AMQPError, NotFound
+from ...errors import AccessRefused, AMQPError, ConnectionForced, NotFound
+from ...model.access import AnswerPending
 from ...model.flow_control import ADMITTED
 from ...model.queues import BaseQueue
-from ...model.statistics import count_size
+from ...model.statistics import count_size, uncount_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
 from ...wire.amqp1.sections import Sections, find_data_body, read
 from ...wire.amqp1.values import Symbol
@@ -86,8 +88,25 @@ class IncomingLink(Link, ABC):
             if settled is self._forbidden_settled:
                 text = f"a message with settled={settled} violates the link's snd-settle-mode"
                 raise ConditionError(INVALID_FIELD, text)
-            self.handle_message(payload, self.first_transfer.delivery_id or 0, settled)
+            delivery = self.first_transfer.delivery_id or 0
+            try:
+                self.handle_message(payload, delivery, settled)
+            except AnswerPending as pending:
+                repeat = partial(self._repeat_message, payload, delivery, settled)
+                self.session.connection.wait_for(pending, repeat)
+                return
         self.renew_credit()
+
+    def _repeat_message(self, payload: bytes, delivery: int, settled: bool) -> None:
+        if self.detached or self.session.ended:
+            return
+        try:
+            self.handle_message(payload, delivery, settled)
+            self.renew_credit()
+        except ConnectionForced:
+            raise
+        except AMQPError as error:
+            self.session.detach(self, error)
 
     def _buffer(self, payload: bytes) -> None:
         self.session.connection.reserve_input(len(payload))
@@ -170,6 +189,9 @@ class PublisherLink(IncomingLink):
         except NotFound as error:
             self._undeliverable(error, delivery, settled)
             return
+        except AnswerPending:
+            uncount_size(session.model.vhost.broker.size_histogram, len(body))
+            raise
         if not settled:
             self.pending += 1
             session.unconfirmed[tag] = self, delivery

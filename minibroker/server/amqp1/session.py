@@ -138,6 +138,8 @@ class Session:
         """Links by handle. The server uses the client's handles in both directions."""
         self.detached_handles: set[int] = set()
         """Handles of links that the server has detached and the client has not yet."""
+        self.pending_node: BaseQueue | None = None
+        """The temporary queue of an `attach` that is repeated after `AnswerPending`."""
         self.ended = False
         """Whether the server has sent `end`. Frames are then ignored until the client's `end`."""
         self._next_incoming_id = begin.next_outgoing_id or 0

@@ -7,12 +7,14 @@ and for behaviour that the specification leaves open.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
+from ...model.access import AnswerPending
 from ...model.declare import MAX_NAME_BYTES
 from ...model.flow_control import ADMITTED
 from ...model.limits import TooManyConnections, TooManyQueues
@@ -36,9 +38,10 @@ from .login import log_in
 from .memory import has_headroom
 from .queues import SESSION_QUEUES, queue_name
 from .sender import MAX_TOPIC_ALIASES
-from .session import MAX_SESSION_EXPIRY, Session
+from .session import MAX_SESSION_EXPIRY, Session, prepare_checks
 from .subscriptions import Subscription
 
+T = TypeVar("T")
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """The supported protocol levels, and RabbitMQ's display name for each."""
 MAX_CONNECT_SIZE = 65_536
@@ -82,12 +85,12 @@ class MQTTConnection(ServerConnection):
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
         self._request: Iterator[str] | None = None
-        """The unfinished SUBSCRIBE or UNSUBSCRIBE. Each step handles and yields one filter."""
+        """The unfinished CONNECT, SUBSCRIBE or UNSUBSCRIBE. A step yields the filter it handled."""
         self._filters_left = FILTER_BATCH
 
     # -- Input
 
-    def consume(self, data: bytes) -> None:
+    def consume(self, data: bytes) -> None:  # noqa: C901 -- the hot path, without calls
         """Parse and handle the next bytes from the client."""
         at, self._filters_left = 0, FILTER_BATCH
         try:
@@ -119,6 +122,9 @@ class MQTTConnection(ServerConnection):
         except AMQPError as error:
             self._report_if_oversized(error, data, at)
             self.fail(error)
+        except AnswerPending as pending:  # in PUBLISH
+            self.wait_for(pending)
+            self.hold(data[at:])
 
     def _report_if_oversized(self, error: AMQPError, data: bytes, at: int) -> None:
         """Report the packet at `at` if it is an oversized PUBLISH, with any topic that arrived."""
@@ -150,7 +156,7 @@ class MQTTConnection(ServerConnection):
 
     def _continue_request(self, request: Iterator[str]) -> bool:
         """Handle topic filters up to the end of the batch. Return whether the request is done."""
-        while self._filters_left > 0:
+        while self._filters_left > 0 and not self.is_waiting:
             topic_filter = next(request, None)
             if topic_filter is None:
                 self._request = None
@@ -159,17 +165,33 @@ class MQTTConnection(ServerConnection):
         self.owner.wake()
         return False
 
+    def _until_answered(self, operation: Callable[[], T]) -> Generator[str, None, T]:
+        """Run an operation of a request, and repeat it after each `AnswerPending`."""
+        while True:
+            try:
+                return operation()
+            except AnswerPending as pending:
+                self.wait_for(pending)
+            yield ""
+
     def connect(self, reader: Reader, _: int) -> None:
-        """Handle CONNECT: authenticate, then resume the session or start a new one."""
-        self.state = OPENING
+        """Start handling CONNECT."""
+        self.state, self._request = OPENING, self._connect(reader)
+
+    def _connect(self, reader: Reader) -> Iterator[str]:
+        """Authenticate the client, then resume the session or start a new one."""
         try:
             self.version = mqtt.read_version(reader)  # determines the format of a rejection
             self.protocol = VERSIONS[self.version]
             packet = mqtt.read_connect(reader, self.version)
             id_was_assigned = not packet.client_id
             self.client_properties = {"connection_name": packet.client_id}  # for a failed login
-            self.user, vhost = log_in(self.authenticator, packet)
-            present = self._open(packet, vhost)
+            client_id = packet.client_id or self.broker._model.unique_name()
+            login = partial(log_in, self.authenticator, packet, client_id)
+            self.user, vhost = yield from self._until_answered(login)
+            self._check_connect(packet, client_id)
+            yield from self._until_answered(partial(self.attach, vhost, client_id))
+            present = yield from self._until_answered(partial(self._open, packet))
         except MQTTError as error:
             self._reject_connect(error.reason, str(error))
         except LoginRefused:
@@ -179,21 +201,25 @@ class MQTTConnection(ServerConnection):
         else:
             self._accept(packet, present, id_was_assigned)
 
-    def _open(self, packet: Connect, vhost: str) -> bool:
-        """Open the session, and return whether an existing one was resumed."""
-        if not packet.client_id:
-            if not packet.clean and packet.version < MQTT5:
-                raise MQTTError(
-                    Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
-                )
-            packet.client_id = self.broker._model.unique_name()
-        client_id = packet.client_id
+    def _check_connect(self, packet: Connect, client_id: str) -> None:
+        """Validate CONNECT and give it its client identifier. Raises `MQTTError`."""
+        if not packet.client_id and not packet.clean and packet.version < MQTT5:
+            raise MQTTError(
+                Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
+            )
+        packet.client_id = client_id
         if len(queue_name(SESSION_QUEUES[0], client_id).encode()) > MAX_NAME_BYTES:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
         self._check_will_and_limits(packet)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
-        self.attach(vhost, client_id)
-        shared = clients_of(self.broker, self.broker.vhosts[vhost])
+
+    def _open(self, packet: Connect) -> bool:
+        """Open the session, and return whether an existing one was resumed."""
+        model, client_id = self.model, packet.client_id
+        assert model is not None
+        if model.closed:
+            raise model._close_reason()
+        shared = clients_of(self.broker, model.vhost)
         self._vhost_sessions = shared.sessions
         before = shared.sessions.get(client_id)
         if before is not None:
@@ -201,6 +227,8 @@ class MQTTConnection(ServerConnection):
                 before.expiry = 0  # the old session ends now, so a delayed will is due
             detail = "another connection with the same client identifier took over the session"
             before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, detail))
+        if model.access.is_external:
+            prepare_checks(model, self.settings.mqtt_exchange, packet)
         self.session = Session(self, shared.retained, shared.memory, packet)
         present = self.session.begin(packet.clean)
         shared.sessions[client_id] = self.session
@@ -337,7 +365,8 @@ class MQTTConnection(ServerConnection):
             reason = self._filter_error(topic_filter) if refusal is None else _reason_of(refusal)
             try:
                 if reason is None:
-                    session.subscribe(topic_filter, subscription)
+                    subscribe = partial(session.subscribe, topic_filter, subscription)
+                    yield from self._until_answered(subscribe)
             except MQTTError as error:
                 reason, limit = error.reason, str(error)
             except AMQPError as error:
@@ -380,7 +409,8 @@ class MQTTConnection(ServerConnection):
         codes = bytearray()
         while reader.left:
             topic_filter = reader.text()
-            existed = self._session.unsubscribe(topic_filter)
+            unsubscribe = partial(self._session.unsubscribe, topic_filter)
+            existed = yield from self._until_answered(unsubscribe)
             codes.append(Reason.SUCCESS if existed else Reason.NO_SUBSCRIPTION_EXISTED)
             yield topic_filter
         self._reply(mqtt.UNSUBACK, identifier, codes if self.version == MQTT5 else b"")
@@ -460,6 +490,7 @@ class MQTTConnection(ServerConnection):
         """Publish the will, end a non-persistent session, and close the model connection."""
         session, self.session, self._request = self.session, None, None
         if session is not None and self.model is not None:
+            self.model.access.freeze()
             with suppress(AMQPError):  # the connection is already closing
                 session.drain()
             will, self._will = self._will, None

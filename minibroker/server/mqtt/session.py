@@ -10,11 +10,13 @@ from __future__ import annotations
 from functools import lru_cache
 
 from ...errors import AMQPError
+from ...model.access import AnswerPending
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, validate_publish
+from ...model.connection import Connection
 from ...model.events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import BaseQueue, Entry
-from ...model.statistics import count_size
+from ...model.statistics import count_size, uncount_size
 from ...wire import mqtt
 from ...wire.amqp import encode_properties_cached
 from ...wire.fields import Table
@@ -45,6 +47,29 @@ NO_HEADROOM = "the broker's memory use is too far above its limit"
 
 _routing_key = lru_cache(1000)(key_of)
 """`key_of` for validated topics, whose size is limited."""
+
+
+def prepare_checks(model: Connection, exchange: str, packet: Connect) -> None:
+    """Ask an authentication service for the checks of `Session.begin` and of the will.
+
+    Neither can be repeated after `AnswerPending`, which this function raises instead.
+    """
+    access, will = model.access, packet.will
+    for template in (*WILL_QUEUES, *SESSION_QUEUES):
+        if (name := queue_name(template, packet.client_id)) in model.vhost.queues:
+            access.prepare("configure", "queue", name)
+            if template in SESSION_QUEUES and not packet.clean:
+                access.prepare("read", "queue", name)
+    if will is None:
+        return
+    access.prepare("write", "exchange", exchange)
+    access.prepare("write", "topic", exchange, key_of(will.topic))
+    if will.properties.get("will_delay"):
+        for template in WILL_QUEUES[: 1 + will.retain]:
+            access.prepare("configure", "queue", queue_name(template, packet.client_id))
+            access.prepare("read", "queue", queue_name(template, packet.client_id))
+        if will.retain:
+            access.prepare("write", "exchange", "")
 
 
 class Session:
@@ -133,6 +158,7 @@ class Session:
             self._vhost.set_expiry(queue, 1000 * self.expiry or 1)
 
     def _consume(self, qos: int, queue: BaseQueue) -> None:
+        self._model.access.prepare("configure", "queue", queue.name)  # for `end`
         consume_alone(self._channel, queue, no_ack=not qos)
         self._queues[qos] = queue
 
@@ -185,6 +211,8 @@ class Session:
     def _bind(self, key: str, subscription: Subscription, known: Subscription | None) -> None:
         qos = subscription.qos
         name = self._names[qos]
+        if known is not None and known.qos != qos:  # both bindings must not exist during a wait
+            self._model.access.prepare("write", "queue", self._names[known.qos])
         if qos not in self._queues:
             expiry_argument = {"x-expires": 1000 * self.expiry} if self.expiry else {}
             arguments: Table = {"x-queue-type": "classic", **expiry_argument}
@@ -243,11 +271,20 @@ class Session:
             channel = self._confirming
         count_size(self._vhost.broker.size_histogram, len(message.body))
         mandatory = self._is_5 and message.qos > 0
-        tag = channel.publish(self._exchange, key, message.body, values, mandatory, timeout)
+        try:
+            tag = channel.publish(self._exchange, key, message.body, values, mandatory, timeout)
+        except AnswerPending:
+            self._undo_publish(message)
+            raise
         if message.retain:
             tag = self._retained.store(channel, message.topic, message.body, values)
         if message.qos:
             self._awaited[tag] = message.identifier
+
+    def _undo_publish(self, message: Publish) -> None:
+        uncount_size(self._vhost.broker.size_histogram, len(message.body))
+        if message.qos == 2:  # or else the repetition would count as a retransmission
+            self.unreleased.remove(message.identifier)
 
     def report_refusal(self, error: AMQPError, topic: str, body: bytes | int) -> None:
         """Report a PUBLISH that is refused before its conversion. `body` may be only a size."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...common.jobs import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
+from ...model.access import AnswerPending
 from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
 from ...model.limits import MAX_BODY_SIZE
@@ -68,7 +69,7 @@ class NativeChannel(ServerChannel):
                     break
                 try:
                     publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
-                except PublishDeferred:
+                except (PublishDeferred, AnswerPending):
                     self._defer_rest(payload, route, index + 1)
                     raise
                 except (TypeError, ValueError) as error:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ...errors import AMQPError, ChannelInvalid, CommandInvalid, SyntaxInvalid, UnexpectedFrame
+from ...model.access import AnswerPending
 from ...model.channel import Channel
 from ...wire.amqp import spec
 from ...wire.amqp.frames import Piece
@@ -92,7 +93,7 @@ class NativeConnection(MethodConnection):
 
     def _handle(self) -> None:
         payloads, self.work_left = self.payloads, WORK_PER_STEP
-        while payloads and self.state is not CLOSED:
+        while payloads and self.state is not CLOSED and not self.is_waiting:
             if (
                 self.deferred is not None
                 or (self.parked and self.is_behind_parked(payloads[0][1]))
@@ -111,6 +112,9 @@ class NativeConnection(MethodConnection):
                 handle(self, number, payload)
             except AMQPError as error:
                 self.fail(error)  # and continue, so that frames do not pile up while closing
+            except AnswerPending as pending:  # in LOGIN
+                payloads.appendleft(payload)
+                self.wait_for(pending)
             if payloads and (self.full or self.work_left < 0) and self.deferred is None:
                 self.hold(b"")
                 self.owner.wake()
@@ -245,6 +249,8 @@ def _content(connection: NativeConnection, number: int, payload: list[Any]) -> N
             channel.ack(payload)
     except AMQPError as error:
         connection.handle_error(channel, error, 60, 80 if kind == ACK else 40)
+    except AnswerPending as pending:
+        connection.publish_after(channel, pending)
 
 
 def _heartbeat(_: NativeConnection, number: int, payload: list[Any]) -> None:

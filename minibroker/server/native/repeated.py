@@ -10,6 +10,7 @@ import struct
 from typing import TYPE_CHECKING
 
 from ...errors import AMQPError
+from ...model.access import AnswerPending
 from ...wire.amqp.spec import LAYOUTS, BasicGet, ChannelFlow
 from ...wire.native import ACK, cached_method_frame, frame
 from ..protocol import OPEN
@@ -81,6 +82,8 @@ class RepeatedFrames:
             channel.method(method)
         except AMQPError as error:
             self._connection.handle_error(channel, error, *LAYOUTS[type(method)][:2])
+        except AnswerPending:
+            return False  # the general path waits for the answer
         return True
 
     def _handle_acks(self, channel: NativeChannel, data: bytes, at: int) -> int:

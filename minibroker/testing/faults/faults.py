@@ -576,9 +576,9 @@ class RefusingUsers(Users):
         super().__init__()
         self._refuses = refuses
 
-    def verify(self, name: str, password: bytes) -> bool:
-        """Return whether the credentials are valid and no fault rejects the login."""
-        return not self._refuses(name) and super().verify(name, password)
+    def refuses(self, name: str) -> bool:
+        """Return whether a fault rejects the login."""
+        return self._refuses(name)
 
 
 def _vhost_of(fault: Fault | LoginRefusal) -> str | None:
