@@ -84,6 +84,7 @@ LIBRARIES = {
     ),
     "pytest_socket": SUPPORT,
     "rabbitpy": CLIENT,
+    "stomp": CLIENT,  # an ack in a listener is sent only after the listener has returned
     "taskiq": FRAMEWORK,
     "taskiq_aio_pika": FRAMEWORK,
     "uvicorn": FRAMEWORK,

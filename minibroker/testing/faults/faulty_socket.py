@@ -275,7 +275,7 @@ class FaultySocket(_Socket):
 
 
 def socket_of(connection: Connection) -> FaultySocket | None:
-    """Return a connection's socket, or `None` for an in-process connection."""
+    """Return a connection's socket, or `None` for an in-process or WebSocket connection."""
     client = server_connection_of(connection)
     outlet = None if client is None else client.owner
     return outlet if isinstance(outlet, FaultySocket) else None
@@ -283,9 +283,8 @@ def socket_of(connection: Connection) -> FaultySocket | None:
 
 def abort_connection(connection: Connection, text: str = DEFAULT_REPLY_TEXT) -> None:
     """Drop a connection without a close handshake. Call with the broker's lock held."""
-    socket = socket_of(connection)
-    if socket is not None:
-        socket.protocol.abort(text)
+    if (client := server_connection_of(connection)) is not None:
+        client.abort(text)
     connection.close(ConnectionForced(text))
 
 
@@ -332,6 +331,8 @@ class ClientSockets:
         socket = socket_of(connection)
         if socket is None:
             name = describe_connection(connection)
+            if server_connection_of(connection) is not None:
+                raise ValueError(f"{name} uses a WebSocket, which half_open() does not support")
             raise ValueError(f"{name} is an in-process connection: half_open() requires a socket")
         socket.wire.freeze()
         self._half_open.add(socket)

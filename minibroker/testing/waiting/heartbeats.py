@@ -13,8 +13,10 @@ from weakref import WeakKeyDictionary
 from ...common.real_time import monotonic
 from ...model.connection import Connection
 from ...server import HostedServer, Server
+from ...server.listener import _Socket
+from ...server.protocol import ServerConnection, server_connection_of
 from ..patches.origins import UNKNOWN
-from .unread_bytes import clients_of, is_half_open
+from .unread_bytes import is_half_open
 
 SERVER_REPLY_TIMEOUT = 5.0
 """Seconds to wait for a server's reply."""
@@ -37,15 +39,24 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
     """
     now = monotonic()
     with server.broker._model.lock:
-        for each in server.connections:
-            half_interval = each.protocol.heartbeats._half_interval
-            if not half_interval or each.protocol.model is None:
+        for each in _clients(server):
+            half_interval = each.heartbeats._half_interval
+            if not half_interval or each.model is None:
                 continue
-            is_waiting = _may_be_reading(each, each.protocol.model)
+            is_waiting = _may_be_reading(each.owner, each.model)
             if not is_waiting or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
-                each.protocol._send_heartbeat()
+                each._send_heartbeat()
                 _last_sent[each] = now
     server.loop.call_later(interval, send_heartbeats, server, interval)
+
+
+def _clients(server: Server) -> list[ServerConnection]:
+    """Return a server's clients and the broker's WebSocket clients. Thread-safe."""
+    model = server.broker._model
+    with model.lock:
+        served = filter(None, map(server_connection_of, model.connections()))
+        on_websockets = [each for each in served if not isinstance(each.owner, _Socket)]
+    return [each.protocol for each in list(server.connections)] + on_websockets
 
 
 def _may_be_reading(socket: object, connection: Connection) -> bool:
@@ -58,16 +69,16 @@ def _may_be_reading(socket: object, connection: Connection) -> bool:
 
 def mark_clients_alive(server: HostedServer) -> None:
     """Treat all clients, except half-open ones, as having just sent a heartbeat. Thread-safe."""
-    for each in clients_of([server]):
-        if not is_half_open(each):
-            each.protocol.heartbeats.received = True
+    for each in _clients(server._server):
+        if not is_half_open(each.owner):
+            each.heartbeats.received = True
 
 
 @contextmanager
 def heartbeat_checks_suspended(server: HostedServer) -> Iterator[None]:
     """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
-    connections = server._call_in_loop(lambda asked: list(asked.connections), SERVER_REPLY_TIMEOUT)
-    protocols = [each.protocol for each in connections if not is_half_open(each)]
+    clients = server._call_in_loop(_clients, SERVER_REPLY_TIMEOUT)
+    protocols = [each for each in clients if not is_half_open(each.owner)]
     suspended = [each for each in protocols if not each.heartbeats.paused]
     for each in suspended:
         each.heartbeats.paused = True

@@ -34,7 +34,6 @@ CHECKS = 3 if sys.platform == "win32" else 1
 DESCRIPTORS = Path("/dev/fd")
 """The directory that lists a process's file descriptors. It does not exist on Windows."""
 CAN_LIST_SOCKETS = sys.platform != "win32"
-HEARTBEAT = b"\x08\0\0\0\0\0\0\xce"
 PEEK_SIZE = 4096
 """The number of bytes to peek at to determine whether there is more than heartbeats."""
 READ_TIMEOUT = 1.0
@@ -52,7 +51,7 @@ def clients_of(servers: Iterable[HostedServer]) -> Iterator[_Socket]:
         yield from list(server._server.connections)
 
 
-def is_half_open(client: _Socket) -> bool:
+def is_half_open(client: object) -> bool:
     """Return whether a fault has stopped all traffic on a socket."""
     return getattr(client, "half_open", False)
 
@@ -151,7 +150,7 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
     Heartbeats do not count.
     """
     clients = {
-        each.transport.get_extra_info("peername"): each.protocol.model
+        each.transport.get_extra_info("peername"): each.protocol
         for each in clients_of(servers)
         if each.protocol.model is not None
     }
@@ -161,7 +160,7 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
         if client is None or not readable([own.fileno()]):
             return None
         pending = own.recv(PEEK_SIZE, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        return client if pending.replace(HEARTBEAT, b"") else None
+        return client.model if pending.replace(client.heartbeat_frame, b"") else None
 
     return {client for client in _own_sockets(unread) if client is not None}
 
