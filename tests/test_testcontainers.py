@@ -179,5 +179,6 @@ def test_bitnamis_image_has_its_variables_and_plugin_ports_are_exposed():
     container = RabbitMqContainer("bitnami/rabbitmq:3.13").with_env("RABBITMQ_VHOSTS", "shop")
     with container:
         assert b"shop" in container.exec("rabbitmqctl list_vhosts").output
-        container.exec("rabbitmq-plugins enable rabbitmq_web_mqtt")
-        socket.create_connection(("127.0.0.1", container.get_exposed_port(15675))).close()
+        container.exec("rabbitmq-plugins enable rabbitmq_web_mqtt rabbitmq_web_stomp")
+        for port in (15675, 15674, 61613):
+            socket.create_connection(("127.0.0.1", container.get_exposed_port(port))).close()

@@ -63,6 +63,7 @@ def test_a_variable_that_no_client_reads_identifies_the_image():
         ({"VM_MEMORY_HIGH_WATERMARK": "40%"}, {"memory-limit": "40%"}),
         ({"VM_MEMORY_HIGH_WATERMARK": "1GiB"}, {"memory-limit": 1 << 30}),
         ({"DISK_FREE_ABSOLUTE_LIMIT": "1GB"}, {"disk-free-limit": 10**9}),
+        ({"PLUGINS": "rabbitmq_web_stomp"}, {"http/web-stomp": [("localhost", 15674)]}),
         ({"PLUGINS": "rabbitmq_mqtt;x"}, {"mqtt": [("localhost", 1883)], "http": []}),
         ({"LOAD_DEFINITIONS": "yes"}, {"definitions": "/app/load_definition.json"}),
         ({"SSL_CERT_FILE": "s.pem", "SSL_CACERTFILE": "ca.pem"},

@@ -64,6 +64,9 @@ PROTOCOLS = {
     "https": "management.ssl.ip = 127.0.0.1\nmanagement.ssl.port = {}",
     "http/prometheus": "prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}",
     "http/web-mqtt": "web_mqtt.tcp.ip = 127.0.0.1\nweb_mqtt.tcp.port = {}",
+    "stomp": "stomp.listeners.tcp.1 = 127.0.0.1:{}",
+    "stomp/ssl": "stomp.listeners.ssl.1 = 127.0.0.1:{}",
+    "http/web-stomp": "web_stomp.tcp.ip = 127.0.0.1\nweb_stomp.tcp.port = {}",
 }
 
 

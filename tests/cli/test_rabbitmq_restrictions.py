@@ -101,6 +101,22 @@ def test_an_ordinary_configuration_starts(read):
         ("management.tcp.port = 15672\nweb_mqtt.tcp.ip = 127.0.0.1",
          {"web-mqtt": False, "http/web-mqtt": [("127.0.0.1", 15675)]}),
         ("web_mqtt.ssl.certfile = a\nweb_mqtt.ssl.crl_check = true", {"https/web-mqtt": []}),
+        ("stomp.default_user = a", {"stomp-anonymous-user": "a", "anonymous-user": "guest",
+                                    "stomp-anonymous-password": "guest"}),
+        ("stomp.default_pass = b", {"stomp-anonymous-password": "b", "anonymous-password": None}),
+        ("anonymous_login_user = none\nanonymous_login_pass = b",
+         {"stomp-anonymous-user": "guest", "stomp-anonymous-password": "guest"}),
+        ("stomp.default_vhost = v\nstomp.default_topic_exchange = e\nstomp.max_frame_size = 99",
+         {"stomp-vhost": "v", "stomp-exchange": "e", "stomp-max-frame-size": 99, "stomp": []}),
+        ("stomp.implicit_connect = true\nstomp.default_nack_requeue = false",
+         {"stomp-implicit-connect": True, "stomp-nack-requeue": False}),
+        ("web_stomp.ws_frame = binary\nweb_stomp.use_http_auth = true",
+         {"web-stomp-binary": True, "web-stomp-http-auth": True}),
+        ("web_stomp.port = 7\nweb_stomp.tcp.ip = ::1", {"http/web-stomp": [("::1", 7)]}),
+        ("web_stomp.ssl.certfile = a\nweb_stomp.ssl.crl_check = true", {"https/web-stomp": []}),
+        (VERIFIED + "stomp.listeners.ssl.1 = 7", {"stomp-cert-login": False,
+         "stomp/ssl": [("*", 7, {"cert": "server.pem", "ca": "ca.pem"})]}),
+        (VERIFIED + "stomp.ssl_cert_login = true", {"stomp-cert-login": True}),
         ("mqtt.exchange = sensors", {"mqtt-exchange": "sensors"}),
         ("password_hashing_module = rabbit_password_hashing_md5", {"password-hashing": "md5"}),
         (VERIFIED + "management.listener.ssl = true\nmanagement.listener.port = 7",
@@ -197,6 +213,53 @@ def test_a_restriction_that_no_client_can_bypass_does_not_stop_the_start(read, t
     read(text, **given)
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "stomp.proxy_protocol = true",
+        "stomp.default_pass = encrypted:hunter2",
+        "stomp.default_usr = ann",
+        "stomp.listeners.tcp.1 = port",
+        "stomp.listeners.ssl.1 = 61614",
+        "stomp.listeners.ssl.1 = 7\nssl_options.certfile = a\nssl_options.crl_check = true",
+        "stomp.max_frame_size = 0",
+        "web_stomp.max_connections = 5",
+        "web_stomp.proxy_protocol = true",
+        "web_stomp.use_http_auth = yes",
+    ],
+)
+def test_a_stomp_key_that_cannot_be_honoured_turns_only_its_service_off(read, text):
+    files, is_web = {"enabled_plugins": "[rabbitmq_web_stomp]."}, text.startswith("web_")
+    values = read(text, files=files)
+    assert (bool(values["stomp"]), values["stomp/ssl"], values["http/web-stomp"]) == (
+        is_web,
+        [],
+        [],
+    )
+    assert re.match(rf"{'Web ' * is_web}STOMP is off: .*line \d", values["notes"][-1])
+    assert "hunter2" not in values["notes"][-1]
+    with pytest.raises(OptionError, match=r"line \d"):
+        read(text, files=files, web_stomp_port="0")
+    with pytest.raises(OptionError, match="heartbeat"):
+        read(f"{text}\nheartbeat = never", files=files)
+
+
+@pytest.mark.parametrize(
+    ("given", "user", "has_certificate_login"),
+    [
+        ({}, "guest", True),
+        ({"anonymous_user": "none"}, "", True),
+        ({"mqtt_anonymous_user": "none", "mqtt_cert_login": "no"}, "", False),
+        ({"auth_mechanisms": "PLAIN"}, "", False),
+        ({"anonymous_user": "none", "stomp_anonymous_user": "ann"}, "ann", True),
+    ],
+)
+def test_stomp_allows_no_login_that_an_option_disables(read, given, user, has_certificate_login):
+    values = read(**given)
+    assert values["stomp-anonymous-user"] == user
+    assert values["stomp-cert-login"] == has_certificate_login
+
+
 def test_the_fixed_limits_are_those_of_the_server():
     assert list(FIXED_LIMITS.values()) == [MAX_SESSIONS, MAX_LINKS]
 
@@ -214,6 +277,7 @@ def test_the_tls_options_keep_certificate_logins(read):
         "mqtt.listeners.tcp = none\n",
         "auth_mechanisms.1 = EXTERNAL\n",
         "listeners.tcp.1 = 127.0.0.1:5672\nmanagement.tcp.port = 15672\n",
+        "listeners.tcp.1 = 127.0.0.1:5672\nmanagement.tcp.port = 1\nstomp.listeners.tcp.1 = 2\n",
     ],
 )
 def test_mqtt_over_websocket_bypasses_a_restriction_only_on_request(read, text):
@@ -236,21 +300,27 @@ def test_a_service_whose_plugin_is_not_enabled_is_off(read, plugins, disabled):
     assert {name for name, key in keys.items() if not values[key]} == disabled
 
 
+@pytest.mark.parametrize(("name", "port"), [("mqtt", 1883), ("stomp", 61613)])
 @pytest.mark.parametrize(
     ("plugins", "text", "given", "expected"),
     [
-        ("rabbitmq_mqtt", "", {}, [("localhost", 1883)]),
-        ("rabbitmq_web_mqtt", "listeners.tcp.1 = 5673", {}, [("*", 1883)]),
-        ("rabbitmq_mqtt", "", {"port": "0"}, [("localhost", 0)]),
-        ("rabbitmq_mqtt", "", {"mqtt": ["7"]}, [("127.0.0.1", 7)]),
-        ("rabbitmq_mqtt", "mqtt.listeners.tcp.1 = 7", {}, [("*", 7)]),
-        ("rabbitmq_mqtt", "mqtt.listeners.tcp = none", {}, []),
-        ("", TLS + "mqtt.listeners.tcp.1 = 7\nmqtt.listeners.ssl.1 = 8", {}, []),
+        ("rabbitmq_{0}", "", {}, [("localhost", None)]),
+        ("rabbitmq_web_{0}", "listeners.tcp.1 = 5673", {}, [("*", None)]),
+        ("rabbitmq_web_{0}_examples", "", {}, [("localhost", None)]),
+        ("rabbitmq_{0}", "", {"port": "0"}, [("localhost", 0)]),
+        ("rabbitmq_{0}", "", {"mqtt": ["7"], "stomp": ["7"]}, [("127.0.0.1", 7)]),
+        ("rabbitmq_{0}", "{0}.listeners.tcp.1 = 7", {}, [("*", 7)]),
+        ("rabbitmq_{0}", "{0}.listeners.tcp = none", {}, []),
+        ("", TLS + "{0}.listeners.tcp.1 = 7\n{0}.listeners.ssl.1 = 8", {}, []),
     ],
 )
-def test_the_mqtt_plugin_decides_whether_mqtt_listens(read, plugins, text, given, expected):
-    values = read(text, files={"enabled_plugins": f"[{plugins}]."}, **given)
-    assert (values["mqtt"], values["mqtt/ssl"]) == (expected, [])
+def test_the_plugin_decides_whether_a_protocol_listens(
+    read, name, port, plugins, text, given, expected
+):
+    files = {"enabled_plugins": f"[{plugins.format(name)}]."}
+    values = read(text.format(name), files=files, **given)
+    expected = [(host, port if each is None else each) for host, each in expected]
+    assert (values[name], values[f"{name}/ssl"]) == (expected, [])
 
 
 def test_a_restriction_of_a_disabled_plugin_applies_if_an_option_enables_the_service(read):

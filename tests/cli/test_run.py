@@ -100,7 +100,8 @@ def test_the_command_gets_a_broker_and_its_status_and_streams_pass_through():
 
 
 def test_the_environment_describes_every_listener_and_replaces_inherited_values():
-    done = run("--mqtt=0", *python(PRINT_ENVIRONMENT), variables={"AMQP_URL": "amqp://old"})
+    options = "--mqtt=0", "--stomp=0", "--web-stomp-port=0"
+    done = run(*options, *python(PRINT_ENVIRONMENT), variables={"AMQP_URL": "amqp://old"})
     found = json.loads(done.stdout)
     port, http = found["RABBITMQ_PORT"], found["RABBITMQ_MANAGEMENT_PORT"]
     assert found["RABBITMQ_HOST"] == "127.0.0.1"
@@ -108,8 +109,8 @@ def test_the_environment_describes_every_listener_and_replaces_inherited_values(
     assert found["RABBITMQ_MANAGEMENT_URL"] == f"http://127.0.0.1:{http}"
     assert found["MINIBROKER_URL"] == f"http://guest:guest@127.0.0.1:{http}"
     assert found["RABBITMQ_MANAGEMENT_VHOST"] == "/"
-    ports = {port, http, found["RABBITMQ_MQTT_PORT"], found["RABBITMQ_METRICS_PORT"]}
-    assert len(ports - {"0"}) == 4
+    others = (found[f"RABBITMQ_{each}_PORT"] for each in ("MQTT", "METRICS", "STOMP", "WEB_STOMP"))
+    assert len({port, http, *others} - {"0"}) == 6
 
 
 @pytest.mark.sample(1)

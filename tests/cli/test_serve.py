@@ -82,9 +82,9 @@ def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
         assert "management http://127.0.0.1:" in served.wait_for_log("management")
         served.process.terminate()
         assert served.stdout.read() == ""
-    with ServeProcess("--mqtt", "0", "--management", "0") as served:
-        lines = [served.stdout.readline().partition(":")[0] for _ in range(2)]
-        assert lines == ["mqtt mqtt", "management http"]
+    with ServeProcess("--mqtt", "0", "--stomp", "0", "--management", "0") as served:
+        lines = [served.stdout.readline().partition(":")[0] for _ in range(3)]
+        assert lines == ["mqtt mqtt", "management http", "stomp stomp"]
 
 
 @pytest.mark.integration

@@ -40,7 +40,7 @@ def broker():
 
 @pytest.fixture
 def server(broker):
-    return broker.listen(port=0, mqtt=0)
+    return broker.listen(port=0, mqtt=0, stomp=0)
 
 
 @pytest.fixture
@@ -99,6 +99,20 @@ def test_mqtt(server, api, qos):
         client.loop_stop()
     assert (found["exchange"], found["routing_key"]) == ("amq.topic", "room.1")
     assert found["publisher"]["protocol"].startswith("MQTT")
+
+
+def test_stomp(server, api):
+    address = "127.0.0.1", urlsplit(server.stomp_url).port
+    client = require_module("stomp").Connection12([address], vhost="/")
+    client.connect(wait=True)
+    try:
+        client.subscribe("/amq/queue/q", "1")
+        client.send("/amq/queue/q", "hello")
+        found = acked_message(api)
+        [listed] = api.get("/connections")
+    finally:
+        client.disconnect()
+    assert found["publisher"]["protocol"] == listed["protocol"] == "STOMP 1.2"
 
 
 def test_the_native_protocol(server, api):

@@ -32,6 +32,8 @@ LISTENERS = {
     "amqp": lambda broker, port: broker.listen(HOST, port),
     "localhost": lambda broker, port: broker.listen("localhost", port),
     "mqtt": lambda broker, port: broker.listen(HOST, 0, mqtt=port),
+    "stomp": lambda broker, port: broker.listen(HOST, 0, stomp=port),
+    "web-stomp": lambda broker, port: broker.listen(HOST, 0, web_stomp=port),
     "http": lambda broker, port: serve(broker, HOST, port),
     "control": lambda _, port: Endpoint(print, HOST, port).close(),
     "proxy": lambda _, port: asyncio.run(run_proxy(port)),

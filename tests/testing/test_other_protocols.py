@@ -1,4 +1,4 @@
-"""The test kit's features with AMQP 1.0 and MQTT clients."""
+"""The test kit's features with AMQP 1.0, MQTT and STOMP clients."""
 
 from __future__ import annotations
 
@@ -33,6 +33,7 @@ from minibroker.wire.mqtt import MQTT5, Reason
 
 from ..server.amqp1.amqp1_pair import Client
 from ..server.mqtt.mqtt_pair import Device
+from ..server.stomp.stomp_pair import Stomp, encode, summary
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -74,6 +75,14 @@ def sensor(broker: TestBroker) -> Device:
     return device
 
 
+@pytest.fixture
+def page(broker: TestBroker) -> Stomp:
+    """Return a STOMP client that subscribes to `/queue/orders` with manual acks."""
+    client = Stomp(broker).connect()
+    client.send("SUBSCRIBE", id="1", destination="/queue/orders", ack="client")
+    return client
+
+
 # -- `settle`
 
 
@@ -92,6 +101,14 @@ def test_settle_waits_for_an_mqtt_client(
     with pytest.raises(NotSettled, match=f"\\(display\\) holds 1 unacked from queue '{SESSION}'"):
         broker.settle(0.01)
     broker.settle(drive=display.bodies)
+
+
+def test_settle_waits_for_a_stomp_client(broker: TestBroker, page: Stomp) -> None:
+    (message,) = page.send("SEND", b"1", destination="/queue/orders")
+    with pytest.raises(NotSettled, match="holds 1 unacked from queue 'orders'"):
+        broker.settle(0.01)
+    page.send("ACK", id=message.headers["ack"])
+    broker.settle()
 
 
 # -- Clock
@@ -131,9 +148,13 @@ def test_publish_can_be_nacked_in_each_protocol(
 
 
 def test_ack_can_be_lost_in_each_protocol(
-    broker: TestBroker, amqp: Client, sensor: Device, display: Device
+    broker: TestBroker, amqp: Client, sensor: Device, display: Device, page: Stomp
 ) -> None:
     broker.faults.on("ack").lose_ack()
+    (message,) = page.send("SEND", b"1", destination="/queue/orders")
+    page.send("ACK", id=message.headers["ack"])
+    page.server.lost()
+    broker.assert_queue("orders", bodies=[b"1"])
     amqp.publish(b"1")
     amqp.settle(0, Accepted())
     amqp.server.lost()
@@ -159,7 +180,7 @@ def test_acked_message_can_be_delivered_twice(
 
 
 def test_connection_can_be_closed_in_each_protocol(
-    broker: TestBroker, amqp: Client, sensor: Device
+    broker: TestBroker, amqp: Client, sensor: Device, page: Stomp
 ) -> None:
     broker.faults.on("publish").close_connection(320, "maintenance")
     amqp.publish(b"1")
@@ -167,7 +188,8 @@ def test_connection_can_be_closed_in_each_protocol(
     assert error.description == "Connection forced: maintenance"
     (reply,) = sensor.publish(TOPIC)
     assert (reply.kind, reply.codes[0]) == (mqtt.DISCONNECT, Reason.SERVER_SHUTTING_DOWN)
-    assert [error.code for error in broker.errors()] == [320, 320]
+    assert "connection_forced" in summary(page.send("SEND", destination="/queue/jobs"))
+    assert [error.code for error in broker.errors()] == [320, 320, 320]
 
 
 # -- `explain`, `journey` and `lint`
@@ -232,7 +254,15 @@ def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:
     return port_of(server.mqtt_url), mqtt.packet(mqtt.CONNECT, login) + message
 
 
-@pytest.mark.parametrize("to", [to_amqp_1, to_mqtt])
+def to_stomp(broker: TestBroker) -> tuple[int, bytes]:
+    """Return the STOMP port, and the bytes that connect with 10 s heartbeats and publish once."""
+    server = broker.listen(stomp=0)
+    assert server.stomp_url is not None
+    login = encode("CONNECT", accept_version="1.2", heart_beat="10000,0")
+    return port_of(server.stomp_url), login + encode("SEND", b"21", destination="/queue/jobs")
+
+
+@pytest.mark.parametrize("to", [to_amqp_1, to_mqtt, to_stomp])
 def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
     broker: TestBroker, to: Callable[[TestBroker], tuple[int, bytes]]
 ) -> None:
@@ -242,11 +272,7 @@ def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
         client.sendall(data)
         broker.assert_published(body=b"21", times=1)
         broker.clock.advance("1h")
-        assert "socket" in [
-            each._server_connection.client_properties["connection_name"]
-            for each in broker.connections()
-            if each._server_connection is not None
-        ]
+        assert [each for each in broker.connections() if each._server_connection is not None]
 
 
 @pytest.mark.parametrize("delay", [0, 5])

@@ -44,6 +44,19 @@ def test_a_plugin_that_is_enabled_offline_runs_at_the_next_start(tools):
     assert "[E*] rabbitmq_mqtt " in tools.ok("plugins list -E")
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("setting", ["stomp.listeners.tcp.1 = 127.0.0.1:{}", "stomp.typo = 1"])
+def test_a_stomp_plugin_that_cannot_listen_only_warns(tools, tmp_path, setting):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        (tmp_path / "rabbitmq.conf").write_text(setting.format(port := taken.getsockname()[1]))
+        mapping = f"--map-port={port}:{port}"
+        served = tools.serve("--config", str(tmp_path / "rabbitmq.conf"), mapping)
+        assert "STOMP" in served.wait_for_log("is off")
+        result = tools.run("plugins enable rabbitmq_stomp")
+    assert (result.status, "rabbitmq_stomp has no open port" in result.err) == (0, True), result
+    assert "stomp" not in tools.ports()
+
+
 def test_the_file_keeps_plugins_that_minibroker_lacks(tools, tmp_path, monkeypatch):
     file = tmp_path / "enabled_plugins"
     file.write_text("% a comment\r\n[rabbitmq_shovel].\r\n", encoding="utf-8-sig")

@@ -24,12 +24,12 @@ def run(program):
 
 
 def test_an_empty_broker_shows_its_urls_and_programs_that_work(open_page, broker):
-    with broker.listen(management=0, mqtt=0) as server:
+    with broker.listen(management=0, mqtt=0, stomp=0) as server:
         page = open_page(server.management_url)
         heading = page.get_by_role("heading", name=f"MiniBroker {__version__} is running")
         expect(heading).to_be_visible()
         ports = {each.protocol: each.port for each in broker._listeners}
-        urls = [f"{scheme}://localhost:{ports[scheme]}" for scheme in ("amqp", "mqtt", "http")]
+        urls = [f"{each}://localhost:{ports[each]}" for each in ("amqp", "mqtt", "stomp", "http")]
         expect(page.locator(".welcome dd code")).to_have_text(urls)
         run("\n".join([program_for(page, it) for it in ("pika", "Kombu", "MiniBroker client")]))
         expect(page.get_by_role("link", name="queue hello, 3 messages")).to_be_visible()
