@@ -275,6 +275,16 @@ def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
         assert [each for each in broker.connections() if each._server_connection is not None]
 
 
+def test_a_clock_jump_sends_a_stomp_client_no_burst_of_heartbeats(broker: TestBroker) -> None:
+    port = port_of(broker.listen(stomp=0).stomp_url or "")
+    with socket.create_connection(("127.0.0.1", port), 30) as client, client.makefile("rb") as file:
+        client.sendall(encode("CONNECT", accept_version="1.2", heart_beat="0,600000"))
+        assert b"\0\n" in iter(file.readline, b"")
+        broker.clock.advance("1h")
+        client.sendall(encode("DISCONNECT", receipt="last"))
+        assert file.readline() == b"RECEIPT\n"
+
+
 @pytest.mark.parametrize("delay", [0, 5])
 @pytest.mark.parametrize("how", ["reset", "restore"])
 def test_no_will_message_is_published_after_a_reset_or_restore(how, delay):

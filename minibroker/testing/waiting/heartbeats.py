@@ -25,7 +25,8 @@ HEARTBEAT_INTERVAL = 0.1
 
 No client can request more than one per second. However, Celery only checks for pending acks and for
 shutdown when data arrives, or else after up to ten seconds. A client that is blocked in a
-read gets them at the negotiated interval.
+read gets them at the negotiated interval. So do the clients of other protocols: stomp.py loses a
+frame that follows two unread heartbeats.
 """
 
 _last_sent: WeakKeyDictionary[object, float] = WeakKeyDictionary()
@@ -43,8 +44,9 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
             half_interval = each.heartbeats._half_interval
             if not half_interval or each.model is None:
                 continue
-            is_waiting = _may_be_reading(each.owner, each.model)
-            if not is_waiting or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
+            each.heartbeats.sent = True  # these heartbeats replace those of the broker's clock
+            is_paced = each.peer.protocol != "amqp091" or _may_be_reading(each.owner, each.model)
+            if not is_paced or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
                 each._send_heartbeat()
                 _last_sent[each] = now
     server.loop.call_later(interval, send_heartbeats, server, interval)
@@ -68,10 +70,10 @@ def _may_be_reading(socket: object, connection: Connection) -> bool:
 
 
 def mark_clients_alive(server: HostedServer) -> None:
-    """Treat all clients, except half-open ones, as having just sent a heartbeat. Thread-safe."""
+    """Treat heartbeats as just exchanged with all clients but half-open ones. Thread-safe."""
     for each in _clients(server._server):
         if not is_half_open(each.owner):
-            each.heartbeats.received = True
+            each.heartbeats.received = each.heartbeats.sent = True
 
 
 @contextmanager
