@@ -129,6 +129,7 @@ WEB_MQTT = ListenerProtocol(
     tls_port=15676, option="web-mqtt-port", switch="web-mqtt", path_option="web-mqtt-path",
     section="web_mqtt.", plugin="rabbitmq_web_mqtt", dependants=(r"rabbitmq_web_mqtt\w*",),
     carries=MQTT, subprotocols=("mqtt", "mqttv3.1"),
+    aliases=dict.fromkeys(("webmqtt", "web-mqtt", "web_mqtt"), "http/web-mqtt"),
 )  # fmt: skip
 STOMP = ListenerProtocol(
     name="stomp", service="stomp", title="STOMP", port=61613, tls_port=61614, option="stomp",
@@ -142,6 +143,7 @@ WEB_STOMP = ListenerProtocol(
     is_optional=True, section="web_stomp.", plugin="rabbitmq_web_stomp",
     dependants=(r"rabbitmq_web_stomp\w*",), carries=STOMP,
     subprotocols=("v12.stomp", "v11.stomp", "v10.stomp"), is_text=True,
+    aliases=dict.fromkeys(("webstomp", "web-stomp", "web_stomp"), "http/web-stomp"),
 )  # fmt: skip
 
 PROTOCOLS = (AMQP, MQTT, MANAGEMENT, METRICS, WEB_MQTT, STOMP, WEB_STOMP)
@@ -150,6 +152,7 @@ PROTOCOLS = (AMQP, MQTT, MANAGEMENT, METRICS, WEB_MQTT, STOMP, WEB_STOMP)
 The optional ones are last, so that they cannot take the port of another.
 """
 BY_PLUGIN = {each.plugin: each for each in PROTOCOLS if each.plugin}
+OPTIONAL_SECTIONS = tuple(each.section for each in PROTOCOLS if each.is_optional)
 STANDARD_PORTS = {
     each.name_with(tls): each.tls_port if tls else each.port
     for each in PROTOCOLS

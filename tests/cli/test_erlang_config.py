@@ -106,6 +106,7 @@ def test_an_invalid_file_is_reported_without_its_content(read, text, error):
         ("rabbitmq_stomp", "{default_user, []}, {trailing_lf, true}", "stomp.default_user = none"),
         ("rabbitmq_web_stomp", "{tcp_config, [{port, 1}]}, {ssl_config, []}, {ws_frame, binary}",
          "web_stomp.tcp.port = 1|web_stomp.ws_frame = binary"),
+        ("rabbitmq_web_stomp", "{tcp_config, [{port, 1}]}, {ssl_config, [{ciphers, [{a}]}]}", ""),
         ("rabbitmq_prometheus", "{tcp_config, []}, {return_per_object_metrics, true}",
          "prometheus.tcp.listener = none|prometheus.return_per_object_metrics = true"),
         ("kernel", "{net_ticktime, 5}", ""),

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
 from ...model.users import GUEST
-from ...server.protocols import BY_PLUGIN, MANAGEMENT, PROTOCOLS
+from ...server.protocols import BY_PLUGIN, MANAGEMENT, OPTIONAL_SECTIONS, PROTOCOLS
 from ..option_table import OptionError
 from .syntax import Entry
 from .terms import Term, parse_file, parse_term
@@ -146,7 +146,13 @@ def overlay(entries: dict[str, Entry], settings: Iterable[Setting], source: str)
         if any(".".join(parts[:length]) in found for length in (1, 2, 3)):
             del entries[key]
     for key, (location, value) in found.items():
-        entries.update(_entries(key, value, location))
+        try:
+            entries.update(_entries(key, value, location))
+        except OptionError:
+            if not key.startswith(OPTIONAL_SECTIONS):
+                raise
+            # An unknown key turns its service off.
+            entries[f"{key.partition('.')[0]}.term"] = Entry("", location)
     return ignored
 
 

@@ -11,7 +11,14 @@ import re
 from operator import methodcaller
 
 from ...common.advice import closest_match
-from ...server.protocols import MANAGEMENT, METRICS, MQTT, PROTOCOLS, ListenerProtocol
+from ...server.protocols import (
+    MANAGEMENT,
+    METRICS,
+    MQTT,
+    OPTIONAL_SECTIONS,
+    PROTOCOLS,
+    ListenerProtocol,
+)
 from ..option_table import OPTIONS
 from .configuration import Configuration, Remedy
 
@@ -114,8 +121,6 @@ ACCESS_SECTIONS = (
     "ssl_options", *(it.section[:-1] for it in PROTOCOLS if it.section and not it.is_optional),
 )  # fmt: skip
 """An unknown key whose first part resembles one of these is probably a misspelled restriction."""
-OPTIONAL_SECTIONS = tuple(each.section for each in PROTOCOLS if each.is_optional)
-"""An unknown key with one of these prefixes may be a misspelled restriction of that service."""
 RESTRICTING_TERMS = re.compile(
     rf"{TLS_PREFIX}\.|ssl\.protocol_version|(http_dispatch\.)?auth_(backends|mechanisms)|anonymous_"
     r"|loopback_users|default_(user|pass|permissions|vhost)|credential_validator"
