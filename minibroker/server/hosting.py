@@ -18,7 +18,7 @@ from ..common import green, real_time
 from .listener import Server
 from .protocols import MANAGEMENT, WEB_STOMP, ListenerProtocol
 from .served_broker import ServedBroker
-from .settings import ServerSettings
+from .settings import INTERNAL_ONLY, ServerSettings
 
 RESTART_DELAY = 0.05
 """Seconds to wait before resuming an event loop that an exception has stopped."""
@@ -118,7 +118,8 @@ class Address:
             await server.close()
             raise
         users = server.broker.users.by_name.values()
-        if users and self.tls is None and all(user.password is None for user in users):
+        needs_password = self.tls is None and server.settings.auth_backends == INTERNAL_ONLY
+        if users and needs_password and all(user.password is None for user in users):
             logger.warning(
                 "no client can log in: the users %s have no password. Set one with "
                 "Broker.change_password",

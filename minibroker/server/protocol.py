@@ -16,7 +16,7 @@ from enum import Enum
 from functools import partial
 from typing import Protocol, cast
 
-from ..errors import AMQPError, ConnectionForced, InternalError, ResourceError
+from ..errors import AMQPError, ConnectionForced, ResourceError
 from ..model.access import AnswerPending
 from ..model.client_errors import Client, client_name
 from ..model.connection import AbstractServerConnection, Connection
@@ -158,6 +158,7 @@ class ServerConnection(AbstractServerConnection):
         self.is_waiting = False
         """Whether the input is postponed until an authentication service answers."""
         self._repeat: Callable[[], object] | None = None
+        self._is_lost = False
         self._quiet_until = 0
         """The time before which no further blocked notification is sent."""
         self._blocked_timer = shared.timers.new(self._notify_blocked_later)
@@ -389,16 +390,23 @@ class ServerConnection(AbstractServerConnection):
         try:
             if self.is_waiting:
                 pending.fetch()
+            with self.lock:
+                self._on_answer(asked_at)
         except Exception as error:  # noqa: BLE001 -- reported
             self.broker._model.on_error("asking the authentication service", error)
-            self.fail(InternalError("internal error; see the broker's log"))
-        with self.lock:
-            if self.is_waiting:
-                self.is_waiting = False
-                if self.model is None:
-                    self.login_deadline += self.now() - asked_at
-                    self.set_deadline(self.settings.handshake_timeout, self._timeout_reason)
-                self.owner.wake()
+            self.abort("internal error")
+
+    def _on_answer(self, asked_at: int) -> None:
+        if not self.is_waiting:
+            return
+        self.is_waiting = False
+        if self._is_lost:
+            self.lost()
+            return
+        if self.model is None:
+            self.login_deadline += self.now() - asked_at
+            self.set_deadline(self.settings.handshake_timeout, self._timeout_reason)
+        self.owner.wake()
 
     def _resume_after_answer(self, data: bytes) -> None:
         repeat, self._repeat = self._repeat, None
@@ -618,8 +626,18 @@ class ServerConnection(AbstractServerConnection):
             self.owner.wake()
 
     def lost(self) -> None:
-        """Clean up after the socket has closed."""
+        """Clean up after the socket has closed.
+
+        Input that waits for a service is handled first: a client may publish and leave at once.
+        """
         with self.lock:
+            self._is_lost = True
+            has_chain = self.authenticator.chain is not None
+            while has_chain and self.state is OPEN and self.held is not None and not self._blocked:
+                if self.is_waiting:
+                    return
+                self.out, self.reply_bytes = [], 0
+                self.resume()
             self.close_model()
             self.end("the client disconnected")
 

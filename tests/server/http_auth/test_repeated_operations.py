@@ -149,6 +149,16 @@ def mqtt_resumed_session(broker, settings):
     return reply, first.read()
 
 
+def mqtt_leaves_at_once(broker, settings):
+    device = Device(broker, 4, settings)
+    device.connect(will=("will", b"", 0, False))
+    sent = [mqtt.packet(mqtt.PUBLISH, mqtt.text(topic)) for topic in "ab"]
+    device.server.receive(b"".join(sent) + mqtt.packet(mqtt.DISCONNECT))
+    device.drop()
+    device.read()
+    return broker.connections()[1:]
+
+
 def mqtt_will(topic, **values):
     def run(broker, settings):
         device = Device(broker, 5, settings)
@@ -190,6 +200,7 @@ SCENARIOS = {
     "mqtt publishes": mqtt_publishes,
     "mqtt subscriptions": mqtt_subscriptions,
     "mqtt resumed session": mqtt_resumed_session,
+    "mqtt leaves at once": mqtt_leaves_at_once,
     "mqtt will": mqtt_will("a"),
     "mqtt refused will": mqtt_will("secret"),
     "mqtt delayed will": mqtt_will("a", will_delay=5),
