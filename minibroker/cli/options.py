@@ -110,7 +110,9 @@ def _merge(
     config = ServeConfig(
         listeners=listeners,
         paths={each: values[each.path_option] or "" for each in PROTOCOLS if each.path_option},
-        settings=_server_settings(rabbitmq.settings | values, origins),
+        settings=replace(
+            _server_settings(rabbitmq.settings | values, origins), **rabbitmq.auth_backends
+        ),
         profile=replace(
             get_profile(values["profile"]),
             **{**rabbitmq.profile_changes, **_set_values(values, PROFILE_SETTINGS)},

@@ -379,6 +379,8 @@ class BrokerProcess:
             logger.info("management %s (web UI and HTTP API)", url)
         users = self.broker.users
         is_configured = any(account.name == GUEST for account in self.config.accounts)
+        if "internal" not in self.config.settings.auth_backends:
+            return
         if not is_configured and users.exists(GUEST) and users.verify(GUEST, GUEST.encode()):
             scope = " (from this machine only)" if GUEST in users.loopback else ""
             logger.info("default login: guest/guest%s", scope)

@@ -11,6 +11,7 @@ from ..management.inactive import log_warnings, stored_warnings
 from ..management.to_json import VERBS
 from ..model.inactive import plugin_warnings
 from ..model.users import GUEST
+from ..server.settings import INTERNAL_ONLY
 from .accounts import Account, add_other_vhosts, apply_accounts, log_stored_users
 from .config import ServeConfig
 
@@ -57,7 +58,8 @@ def prepare(broker: Broker, config: ServeConfig) -> None:
     apply_accounts(broker, accounts)
     log_stored_users(broker, accounts, earlier_users, config.data)
     log_warnings(each for each in stored_warnings(broker) if each not in logged_on_opening)
-    if not users.by_name and not users.implicit_guest:
+    has_others = config.settings.auth_backends != INTERNAL_ONLY
+    if not users.by_name and not users.implicit_guest and not has_others:
         logger.warning(
             "no client can log in: as on RabbitMQ, no default user is created if definitions are "
             "loaded; add a user to the definitions, or pass --user"

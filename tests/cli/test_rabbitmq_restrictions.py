@@ -154,7 +154,7 @@ def test_a_restriction_is_honoured(read, text, expected):
         "auth_mechanisms.1 = OTHER",
         "auth_backends.1 = ldap",
         "auth_backends.1 = internal_loopback",
-        "auth_backends.1.authn = internal\nauth_backends.1.authz = http",
+        "auth_backends.1.authn = internal\nauth_backends.1.authz = ldap",
         "http_dispatch.auth_backends.1 = oauth2",
         "credential_validator.validation_backend = rabbit_credential_validator_min_password_length",
         "default_users.ann.password = hunter2",

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from ...server.protocols import ListenerProtocol
-from . import files, listeners, logins, plugins, stomp, unsupported
+from . import auth_backends, files, listeners, logins, plugins, stomp, unsupported
 from .configuration import EQUIVALENT_SETTINGS, SHARED_KEYS, Configuration, translate_general
 
 __all__ = ["EQUIVALENT_SETTINGS", "SHARED_KEYS", "Configuration", "translate"]
@@ -33,6 +33,7 @@ def translate(sources: files.Sources, without: Collection[ListenerProtocol] = ()
     translate_general(config)
     logins.translate(config, has_files=sources.directory is not None)
     stomp.translate(config)
+    auth_backends.translate(config, enabled)
     if sources.bitnami is not None and config.default_user is not None:
         sources.bitnami.extend(config.default_user)
     listeners.translate(config, enabled, sources.variables)

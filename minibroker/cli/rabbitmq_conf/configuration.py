@@ -108,6 +108,8 @@ class Configuration:
         """The user for an empty broker, or `None` if no RabbitMQ configuration is in use."""
         self.hashing: str | None = None
         """The algorithm of password hashes that name none, or `None` to accept any."""
+        self.auth_backends: dict[str, Any] = {}
+        """The chains of authentication backends, by their field of `ServerSettings`."""
         self.listeners: list[ConfiguredListener] = []
         self.enabled: set[ListenerProtocol] = set()
         """The protocols whose plugin listens on its default port, unless an option sets one."""

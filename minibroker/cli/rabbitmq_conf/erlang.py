@@ -25,6 +25,8 @@ PREFIXES = {
     "rabbit": "",
     **{name: each.section for name, each in BY_PLUGIN.items()},
     "rabbitmq_amqp1_0": "amqp1_0.",
+    "rabbitmq_auth_backend_cache": "auth_cache.",
+    "rabbitmq_auth_backend_http": "auth_http.",
     "rabbitmq_trust_store": "trust_store.",
     "rabbitmq_web_dispatch": "http_dispatch.",
     "ssl": "ssl.",
@@ -60,6 +62,8 @@ RENAMED = {
     "stomp.default_user.passcode": "stomp.default_pass",
 }  # fmt: skip
 """The settings whose key in `rabbitmq.conf` has a different name."""
+_CACHED_BACKEND = "auth_cache.cached_backend"
+_BACKEND_KEYS = {"auth_backends", "http_dispatch.auth_backends", _CACHED_BACKEND}
 MAX_KEY_LENGTH = 255
 _MISPLACED = re.compile(
     r"listeners|tcp|ssl|http_dispatch|rabbitmq_\w+|[^.]*\..*|"
@@ -187,8 +191,8 @@ def _special_form(key: str, term: Term) -> dict[str, str] | None:
     match term:
         case list() if key in _LISTENER_LISTS.values():
             return _numbered(map(_listener, term)) or {"": "none"}
-        case list() if key in {"auth_backends", "http_dispatch.auth_backends"}:
-            return _backends(term or ["none"])
+        case list() | tuple() if key in _BACKEND_KEYS:
+            return _backends(key, term)
         case list() if key == "auth_mechanisms" or name in {"versions", "ciphers", "allow_origins"}:
             return _numbered(_names(term or ["none"]))
         case list() if key in {"loopback_users", "default_user_tags"}:
@@ -236,10 +240,14 @@ def _host(term: Term) -> str:
     return ".".join(numbers) if len(term) == 4 else ":".join(f"{int(n):x}" for n in numbers)
 
 
-def _backends(chain: list[Term]) -> dict[str, str]:
+def _backends(key: str, chain: list[Term] | tuple[Term, ...]) -> dict[str, str] | None:
     """Translate each `Module`, `{Module, Module}` or `{Module, [Module]}` of a chain."""
+    if key == _CACHED_BACKEND:  # a single pair
+        return _numbered(each if isinstance(each, str) else "none" for each in chain)
+    if isinstance(chain, tuple):
+        return None
     values: dict[str, str] = {}
-    for number, backend in enumerate(chain, 1):
+    for number, backend in enumerate(chain or ["none"], 1):
         parts: list[Term] = []
         for part in backend if isinstance(backend, tuple) else [backend]:
             parts += part if isinstance(part, list) else [part]

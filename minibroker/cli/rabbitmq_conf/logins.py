@@ -11,12 +11,7 @@ from ...model.users import GUEST
 from ...server.settings import MECHANISMS
 from ..accounts import DefaultUser
 from ..option_table import parse_name, parse_password
-from .configuration import Configuration, Remedy
-from .unsupported import WITHOUT_MANAGEMENT
-
-INTERNAL = {"internal", "rabbit_auth_backend_internal"}
-"""The names of the authentication backend that uses the broker's own users."""
-DEFINE_USERS = Remedy("remove the line, and define the users in a definitions file")
+from .configuration import Configuration
 
 
 def translate(config: Configuration, has_files: bool) -> None:
@@ -28,8 +23,6 @@ def translate(config: Configuration, has_files: bool) -> None:
     _anonymous(config)
     _mechanisms(config)
     _certificate_name(config)
-    _backends(config, "auth_backends.", DEFINE_USERS)
-    _backends(config, "http_dispatch.auth_backends.", WITHOUT_MANAGEMENT)
 
 
 def _take_password(config: Configuration, key: str) -> str | None:
@@ -162,19 +155,3 @@ def disable_certificate_logins(config: Configuration, key: str) -> None:
     for name, value in defaults.items():
         if name not in config.settings:
             config.set(key, name, value)
-
-
-def _backends(config: Configuration, prefix: str, remedy: Remedy) -> None:
-    """Accept a chain of backends if one of them relies on the broker's own users alone.
-
-    RabbitMQ tries each backend in turn, so the others can only admit additional users.
-    """
-    backends = config.take_all(prefix)
-    position = {key: key.removeprefix(prefix).partition(".")[0] for key in backends}
-    external = [key for key, name in backends.items() if name not in INTERNAL]
-    has_internal = set(position.values()) - {position[key] for key in external}
-    for key in external:
-        if has_internal:
-            config.ignore(key)
-        else:
-            config.reject(key, remedy)

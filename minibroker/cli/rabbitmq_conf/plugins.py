@@ -16,6 +16,8 @@ from .syntax import Entry
 PROVIDERS = {
     **{each.service: "|".join([name, *each.dependants]) for name, each in BY_PLUGIN.items()},
     "EXTERNAL": r"rabbitmq_auth_mechanism_ssl",
+    "auth-cache": r"rabbitmq_auth_backend_cache",
+    "auth-http": r"rabbitmq_auth_backend_http",
     "trust-store": r"rabbitmq_trust_store",
 }
 """For each service, a pattern for the plugins that provide it or depend on it."""
@@ -27,6 +29,8 @@ SUPPORTED: dict[str, tuple[str, ...]] = {
     },
     **dict.fromkeys(_HTTP_SUPPORT, ()),
     "rabbitmq_amqp1_0": (),
+    "rabbitmq_auth_backend_cache": (),
+    "rabbitmq_auth_backend_http": (),
     "rabbitmq_auth_mechanism_ssl": (),
     "rabbitmq_consistent_hash_exchange": (),
     "rabbitmq_delayed_message_exchange": (),

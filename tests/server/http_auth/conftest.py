@@ -19,5 +19,5 @@ def service():
 @pytest.fixture
 def broker():
     """Yield a broker without users, on a manual clock."""
-    with Broker(clock=ManualClock()) as created:
+    with Broker(clock=ManualClock(), history=100) as created:
         yield created

@@ -208,7 +208,7 @@ SCENARIOS = {
 
 
 def effects(scenario, backend):
-    """Run a scenario as a user who may use any name but `secret`, and return what it has done."""
+    """Run a scenario with access to any name but `secret`, and return its effects."""
     with Broker(clock=ManualClock()) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
