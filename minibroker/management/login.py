@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
 
 from ..model.client_errors import Client
-from ..server.login import ONLY_FROM_LOCALHOST, chain_login, failure_reason
+from ..model.users import failure_reason
+from ..server.login import ONLY_FROM_LOCALHOST, chain_login
 from ..server.served_broker import ServedBroker
 from ..server.settings import INTERNAL_ONLY, Chain
 from ..server.sockets import is_loopback

@@ -164,3 +164,15 @@ class Users:
             raise NotAllowed(f"access to vhost '{vhost}' refused for user '{name}'")
         permissions, topics = user.permissions[vhost], user.topics.get(vhost, ())
         return Access(name, vhost, profile, permissions, topics, client_id)
+
+
+def failure_reason(users: Users, name: str) -> str:
+    """Return the reason why a user's password could not be verified."""
+    if not users.exists(name):
+        return "no such user"
+    if name in users.by_name and users.by_name[name].password is None:
+        return (
+            "the user has no password; set one with `minibroker serve --user "
+            f"{name}:PASSWORD` or Broker.change_password"
+        )
+    return "wrong password"

@@ -18,9 +18,8 @@ from urllib.parse import urlencode
 
 from ..errors import NotAllowed
 from ..model.access import CACHE_SIZE, MAX_CACHED_KEY, Access, AnswerPending, ResourceKind, Verb
-from ..model.users import DIRECTORY_USER, Tags
+from ..model.users import DIRECTORY_USER, Tags, failure_reason
 from .http_auth import Answer, HttpAuth
-from .login import failure_reason
 from .served_broker import ServedBroker
 from .settings import Backend, Chain
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import CommandInvalid
 from ..model.declare import MAX_NAME_BYTES
-from ..model.users import DIRECTORY_USER, GUEST, Users
+from ..model.users import DIRECTORY_USER, GUEST, failure_reason
 from .certificates import user_name
 from .sasl import PASSWORD_READERS, LoginRefused, Peer
 from .served_broker import ServedBroker
@@ -138,15 +138,3 @@ def chain_login(broker: ServedBroker, chain: Chain, ip: str, may_block: bool = F
     from .auth_chain import ChainLogin  # noqa: PLC0415 -- see above
 
     return ChainLogin(broker, chain, ip, may_block)
-
-
-def failure_reason(users: Users, name: str) -> str:
-    """Return the reason why a user's password could not be verified."""
-    if not users.exists(name):
-        return "no such user"
-    if name in users.by_name and users.by_name[name].password is None:
-        return (
-            "the user has no password; set one with `minibroker serve --user "
-            f"{name}:PASSWORD` or Broker.change_password"
-        )
-    return "wrong password"
