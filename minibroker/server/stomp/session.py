@@ -32,8 +32,8 @@ def error_frame(summary: str, detail: str, *more: tuple[str, str]) -> bytes:
 class Session:
     """The state of one connection in its virtual host.
 
-    Call it under the broker's lock. Methods raise `AMQPError`. A frame that must wait, for disk
-    space for example, can be handled again later, and takes effect once.
+    Call it under the broker's lock. Methods raise `AMQPError`. A frame that must wait for disk
+    space or an authentication service can be handled again later, and takes effect once.
     """
 
     def __init__(self, connection: ServerConnection, version: str) -> None:

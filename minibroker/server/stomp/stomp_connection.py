@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from ...errors import AMQPError, NotAllowed, PublisherRefused
+from ...model.access import AnswerPending
 from ...model.admission import PublishDeferred
 from ...version import __version__
 from ...wire import stomp
@@ -67,7 +68,7 @@ class STOMPConnection(ServerConnection):
                     self._await_rest(data[at:], end - at + 1 if end >= 0 else None)
                     return
                 if self.full or not self._try_frame(command, headers, data[body_at:end]):
-                    self.hold(data[at:], blocked=not self.full)
+                    self.hold(data[at:], blocked=not (self.full or self.is_waiting))
                     return
                 at = end + 1
         except AMQPError as error:
@@ -96,7 +97,7 @@ class STOMPConnection(ServerConnection):
             self.incomplete.add(size - self.incomplete.size)
 
     def _try_frame(self, command: str, headers: Headers, body: bytes) -> bool:
-        """Handle a frame, or return `False` if flow control blocks it. Raises fatal errors."""
+        """Handle a frame, or return `False` if it must be repeated. Raises fatal errors."""
         if self.version == "1.0":
             headers = _trimmed(headers)
         try:
@@ -107,6 +108,9 @@ class STOMPConnection(ServerConnection):
             else:
                 self.publishes += 1
                 self.session.send(headers, body)
+        except AnswerPending as pending:
+            self.wait_for(pending)
+            return False
         except PublishDeferred as deferred:
             self._deferred = deferred
             return False
@@ -149,7 +153,7 @@ class STOMPConnection(ServerConnection):
         vhost = headers.get("host", self.settings.stomp_vhost)
         self.protocol = f"STOMP {version}"
         try:
-            self.user = log_in(self.authenticator, headers)
+            self.user = self.user or log_in(self.authenticator, headers)
             self.attach(vhost)
         except LoginRefused as refusal:
             self._send_error(describe_refusal(refusal))
