@@ -44,7 +44,7 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
             half_interval = each.heartbeats._half_interval
             if not half_interval or each.model is None:
                 continue
-            each.heartbeats.sent = True  # these heartbeats replace those of the broker's clock
+            each.heartbeats.sent = True  # so the broker's clock sends no additional heartbeats
             is_paced = each.peer.protocol != "amqp091" or _may_be_reading(each.owner, each.model)
             if not is_paced or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
                 each._send_heartbeat()

@@ -45,6 +45,7 @@ def test_a_plugin_that_is_enabled_offline_runs_at_the_next_start(tools):
 
 
 @pytest.mark.integration
+@pytest.mark.full
 @pytest.mark.parametrize("setting", ["stomp.listeners.tcp.1 = 127.0.0.1:{}", "stomp.typo = 1"])
 def test_a_stomp_plugin_that_cannot_listen_only_warns(tools, tmp_path, setting):
     with socket.create_server(("127.0.0.1", 0)) as taken:
