@@ -7,10 +7,10 @@ masstransit/rabbitmq.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
-from ...server.protocols import MANAGEMENT, METRICS
+from ...server.protocols import MANAGEMENT, METRICS, PROTOCOLS
 from ..container import BITNAMI_CONFIGS, CONFIG
 from ..rabbitmq_conf.plugins import plugin_names
 from .filesystem import ENABLED_PLUGINS, FileSystem, is_within
@@ -65,6 +65,22 @@ class Image:
     def is_rabbitmq(self) -> bool:
         """Whether the name is that of a RabbitMQ server's image."""
         return self.flavour not in {"", "shell"}
+
+    @property
+    def has_unknown_plugins(self) -> bool:
+        """Whether a third party has built the image."""
+        return self.flavour in {"", "shell", "derived"}
+
+    def listen_on(self, ports: Collection[int]) -> None:
+        """Add listeners for the optional plugins whose usual ports are among `ports`."""
+        keys = "listeners.tcp.default", "tcp.port"
+        lines = [
+            f"{each.section}{keys[each.is_http]} = {each.port}\n"
+            for each in PROTOCOLS
+            if each.is_optional and each.port in ports
+        ]
+        if lines:
+            self.files.mount("".join(lines).encode(), f"{CONFIG}/conf.d/00-published-ports.conf")
 
     def plugins(self) -> list[str]:
         """Return the enabled plugins. Without a list, return the broker's defaults."""

@@ -77,6 +77,8 @@ class Service:
         image, section = self.image, self.section
         if self._dockerfile:
             self._dockerfile.apply(image)
+        if image.has_unknown_plugins and self.has_rabbitmq():
+            image.listen_on({each.target for each in published_ports(section)})
         try:
             self._add_environment()
         except OptionError as error:

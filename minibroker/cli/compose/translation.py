@@ -111,7 +111,7 @@ class _Translator:
         found: dict[str, Any] = {
             key: value for key, value in derived.items() if value and not self._explicit(key)
         }
-        if image.flavour in {"", "shell", "derived"}:
+        if image.has_unknown_plugins:
             self._notes.append("the image's own files and plugins are unknown, and are not applied")
         mappings, left_out = port_mappings(self._broker.section, self._explicit)
         if left_out:

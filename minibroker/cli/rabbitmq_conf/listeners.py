@@ -132,7 +132,8 @@ def _plugin_listeners(
     plugins: Plugins,
 ) -> None:
     if plain:
-        config.set(next(iter(plain)), protocol.option, list(map(_address, plain.values())))
+        addresses = dict.fromkeys(map(_address, plain.values()))
+        config.set(next(iter(plain)), protocol.option, list(addresses))
     elif (
         plugins.enable(protocol.service)
         and f"{protocol.section}listeners.tcp" not in config.entries

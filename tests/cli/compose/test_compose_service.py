@@ -33,6 +33,13 @@ def test_the_image_determines_the_profile_and_plugins(project, image, version, p
     assert ("plugins are unknown" in project.report()) == image.startswith("someone")
 
 
+@pytest.mark.parametrize("image", ["rabbitmq", "someone/rabbitmq-stomp"])
+def test_published_ports_enable_stomp_only_if_the_plugins_are_unknown(project, image):
+    project.broker("ports: [5672, 61613, '1:15674']", image=image)
+    keys = b"stomp.listeners.tcp.default = 61613\nweb_stomp.tcp.port = 15674\n"
+    assert (keys in project.files().values()) == (image != "rabbitmq")
+
+
 def test_an_unusual_image_is_recognized_by_its_port_or_named(project):
     project.broker("ports: [5672]", image="me/our-rabbit")
     assert "using the service mq" in project.report()
