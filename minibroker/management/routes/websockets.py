@@ -175,7 +175,7 @@ class ClientWebSocket:
             await self._write_pending.wait()
             self._write_pending.clear()
             # Read this before taking the data, so that no output can follow the close.
-            ending = self._connection.ending
+            ending = self._connection.ending or self._connection.discarding
             messages = self._take()
             try:
                 for data in messages:
