@@ -119,7 +119,10 @@ class RabbitMQServer(AmqpServer):
                 f"web_stomp.tcp.ip = {self.host}\nweb_stomp.tcp.port = {self.web_stomp_port}\n"
             ),
         }
-        settings = "".join(by_plugin.get(plugin, "") for plugin in self.plugins)
+        # Web STOMP enables STOMP, which would listen on all interfaces.
+        implied = ["rabbitmq_stomp"] if "rabbitmq_web_stomp" in self.plugins else []
+        enabled = dict.fromkeys([*self.plugins, *implied])
+        settings = "".join(by_plugin.get(plugin, "") for plugin in enabled)
         file = self.directory / "rabbitmq.conf"
         if settings and not file.exists():
             file.write_text(settings, encoding="utf-8")
