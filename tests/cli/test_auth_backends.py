@@ -67,6 +67,12 @@ def test_erlang_terms_are_translated(read):
     assert chain == ((cached, "internal"), ("internal", plain))
 
 
+def test_an_unreadable_erlang_term_leaves_the_backend_out(read):
+    terms = "[{rabbitmq_auth_backend_http, [{ssl_options, [{versions, [{a, b}]}]}]}]."
+    config = read("auth_backends.1 = http|auth_backends.2 = internal", **{"advanced.config": terms})
+    assert config.settings.auth_backends == ("internal",)
+
+
 @pytest.mark.parametrize(
     ("text", "cause"),
     [

@@ -101,6 +101,8 @@ class _Backends:
             raise _UnsupportedError
         if self._plugins.disable(f"auth-{name}"):  # RabbitMQ skips it too
             raise OptionError(f"add {PROVIDERS[f'auth-{name}']} to {self._plugins.location}")
+        if (key := f"auth_{name}.term") in self._config.entries:
+            raise self._config.error(key, "the Erlang term has the wrong form")
         if name == "http":
             return self._cached_http if is_cached else self._http
         prefix = "auth_cache.cached_backend"

@@ -153,7 +153,7 @@ def overlay(entries: dict[str, Entry], settings: Iterable[Setting], source: str)
         try:
             entries.update(_entries(key, value, location))
         except OptionError:
-            if not key.startswith(OPTIONAL_SECTIONS):
+            if not key.startswith((*OPTIONAL_SECTIONS, "auth_http.", "auth_cache.")):
                 raise
             # An unknown key turns its service off.
             entries[f"{key.partition('.')[0]}.term"] = Entry("", location)
