@@ -151,7 +151,7 @@ class STOMPConnection(ServerConnection):
         headers = _trimmed(headers) if version == "1.0" else headers
         sending, receiving = negotiate_heartbeats(headers)
         vhost = headers.get("host", self.settings.stomp_vhost)
-        self.protocol = f"STOMP {version}"
+        self.protocol, self.authenticator.context = f"STOMP {version}", {"vhost": vhost}
         try:
             self.user = self.user or log_in(self.authenticator, headers)
             self.attach(vhost)

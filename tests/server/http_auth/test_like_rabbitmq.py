@@ -18,13 +18,14 @@ from minibroker.wire import mqtt
 from ...support.servers.auth_service import AuthService, response
 from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.waiting import TIMEOUT
+from ..stomp.stomp_pair import encode
 
 CHAIN = """
 auth_backends.1.authn = internal
 auth_backends.1.authz = http
 auth_backends.2 = rabbit_auth_backend_http
 """
-PLUGINS = "rabbitmq_auth_backend_http", "rabbitmq_management", "rabbitmq_mqtt"
+PLUGINS = "rabbitmq_auth_backend_http", "rabbitmq_management", "rabbitmq_mqtt", "rabbitmq_stomp"
 ANN = "username=ann&vhost=%2F&tags=management+b"
 LOGIN = ["user?username=ann&password=pw", f"vhost?{ANN}&ip=127.0.0.1"]
 VARIABLES = "variable_map.username=ann&variable_map.vhost=%2F"
@@ -47,22 +48,23 @@ def running(request, tmp_path_factory):
             node = RabbitMQServer(folder, *PLUGINS, version="4.2")
             conf += f"management.tcp.ip = {node.host}\nmanagement.tcp.port = {node.api_port}\n"
             conf += f"mqtt.listeners.tcp.1 = {node.host}:{node.mqtt_port}\n"
+            conf += f"stomp.listeners.tcp.1 = {node.host}:{node.stomp_port}\n"
         (folder / "rabbitmq.conf").write_text(conf, encoding="utf-8")
         if kind == "real":
             stack.enter_context(node)
-            ports = node.port, node.api_port, node.mqtt_port
+            ports = node.port, node.api_port, node.mqtt_port, node.stomp_port
         else:
             settings = collect({"config": str(folder)}, {}).settings
             broker = stack.enter_context(Broker())
-            server = broker.listen("127.0.0.1", settings=settings, management=0, mqtt=0)
-            urls = server.url, server.management_url, server.mqtt_url
+            server = broker.listen("127.0.0.1", settings=settings, management=0, mqtt=0, stomp=0)
+            urls = server.url, server.management_url, server.mqtt_url, server.stomp_url
             ports = [urlsplit(each).port for each in urls]
         yield service, method.upper(), ports
 
 
 @pytest.fixture
 def node(running):
-    service, method, (port, api_port, mqtt_port) = running
+    service, method, (port, api_port, mqtt_port, stomp_port) = running
     service.answer = lambda request: "allow management B" if request.check == "user" else "allow"
     service.take()
     with ExitStack() as stack:
@@ -78,7 +80,7 @@ def node(running):
         client = httpx.Client(base_url=api, auth=("ann", "pw"), trust_env=False, verify=False)
         yield SimpleNamespace(
             service=service, method=method, connect=connect, mqtt_port=mqtt_port,
-            api=stack.enter_context(client),
+            stomp_port=stomp_port, api=stack.enter_context(client),
         )  # fmt: skip
 
 
@@ -113,6 +115,14 @@ def mqtt_publish(node):
         assert sock.recv(4) == b"\x20\x02\0\0"
         sock.sendall(mqtt.packet(mqtt.PUBLISH, mqtt.text("x/y") + mqtt.number(1), 2))
         assert sock.recv(4) == b"\x40\x02\0\x01"
+
+
+def stomp_send(node):
+    with socket.create_connection(("127.0.0.1", node.stomp_port), TIMEOUT) as sock:
+        sock.sendall(encode("CONNECT", login="ann", passcode="pw"))
+        assert sock.recv(1000).startswith(b"CONNECTED")
+        sock.sendall(encode("SEND", destination="/topic/x.y", receipt="r"))
+        assert sock.recv(1000).startswith(b"RECEIPT")
 
 
 REQUESTS = {
@@ -158,6 +168,15 @@ REQUESTS = {
             f"{LOGIN[1]}&client_id=dev",
             resource("write", "exchange", "amq.topic") + "&client_id=dev",
             topic("write", "x.y") + "&variable_map.client_id=dev",
+        ],
+    ),
+    "stomp": (
+        stomp_send,
+        [
+            f"{LOGIN[0]}&vhost=%2F",
+            LOGIN[1],
+            resource("write", "exchange", "amq.topic"),
+            topic("write", "x.y"),
         ],
     ),
     "api login": (lambda node: node.api.get("whoami").raise_for_status(), LOGIN[:1]),

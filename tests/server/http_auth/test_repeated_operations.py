@@ -9,6 +9,7 @@ import pytest
 from minibroker import Broker, ManualClock, Properties, TopicPermissions
 from minibroker.server import HttpAuth, ServerSettings, auth_chain
 from minibroker.server.protocol import ServerConnection
+from minibroker.server.sasl import Peer
 from minibroker.wire import mqtt
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
@@ -21,6 +22,7 @@ from ..amqp1.test_management import Manager, paired
 from ..mqtt.mqtt_pair import Device
 from ..native.native_pair import NativeClient
 from ..pair import Client, publish_frames
+from ..stomp.stomp_pair import Stomp, encode, summary
 
 TOPIC = "amq.topic"
 LARGE = bytes(300_000)
@@ -171,6 +173,20 @@ def mqtt_will(topic, **values):
     return run
 
 
+def stomp(*frames):
+    def run(broker, settings):
+        client = Stomp(broker, auth_backends=settings.auth_backends)
+        replies = client.feed(encode("CONNECT") + b"".join(frames)) + client.read()
+        return sorted(map(repr, summary(replies)))
+
+    return run
+
+
+def sends(*keys, **headers):
+    return b"".join(encode("SEND", destination=f"/topic/{key}", **headers) for key in keys)
+
+
+DURABLE = {"id": "d", "durable": "true", "auto_delete": "false"}
 SCENARIOS = {
     "publishes": amqp(publishes("a", "b", "a", "c") + methods(spec.BasicGet("q"))),
     "refused publish": amqp(publishes("a", "secret", "b")),
@@ -204,6 +220,22 @@ SCENARIOS = {
     "mqtt will": mqtt_will("a"),
     "mqtt refused will": mqtt_will("secret"),
     "mqtt delayed will": mqtt_will("a", will_delay=5),
+    "stomp sends": stomp(sends("a", "b", "a", receipt="r"), sends("secret", "c")),
+    "stomp transaction": stomp(
+        encode("BEGIN", transaction="t"),
+        sends("a", "b", "a", transaction="t", receipt="r"),
+        encode("COMMIT", transaction="t", receipt="c"),
+    ),
+    "stomp subscriptions": stomp(
+        encode("SUBSCRIBE", destination="/topic/a", x_dead_letter_exchange="amq.direct"),
+        encode("SUBSCRIBE", destination="/topic/b", **DURABLE),
+        encode("SEND", destination="new", reply_to="/temp-queue/t"),
+        sends("a", "b"),
+        encode("UNSUBSCRIBE", receipt="u", **DURABLE),
+    ),
+    "stomp refused subscription": stomp(
+        encode("SUBSCRIBE", destination="/topic/secret", **DURABLE)
+    ),
 }
 
 
@@ -242,3 +274,21 @@ def test_waiting_for_the_service_changes_no_effect(service, name):
     expected = effects(SCENARIOS[name], "internal")
     assert effects(SCENARIOS[name], HttpAuth(**service.paths)) == expected
     assert "resource" in {each.check for each in service.requests}
+
+
+@pytest.mark.parametrize("answer", ["allow", "deny"])
+@pytest.mark.parametrize(
+    ("certificate", "login"),
+    [
+        (None, "username=guest&password=guest"),
+        ({"subject": ((("commonName", "ann"),),)}, "username=ann"),
+    ],
+)
+def test_the_service_decides_on_a_client_without_credentials(
+    broker, service, certificate, login, answer
+):
+    service.answer = lambda _: answer
+    client = Stomp(broker, Peer(True, certificate), auth_backends=(HttpAuth(**service.paths),))
+    (reply,) = client.send("CONNECT")
+    assert reply.command == ("CONNECTED" if answer == "allow" else "ERROR")
+    assert service.take()[0] == f"user?{login}&vhost=%2F"
