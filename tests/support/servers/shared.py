@@ -39,6 +39,9 @@ RABBITMQ_NODES = {
     "rabbitmq-protocols": lambda directory: RabbitMQServer(
         directory, "rabbitmq_mqtt", version="4.2"
     ),
+    "rabbitmq-stomp": lambda directory: RabbitMQServer(
+        directory, "rabbitmq_mqtt", "rabbitmq_stomp", "rabbitmq_web_stomp", version="4.2"
+    ),
 }
 FACTORIES = {**THIRD_PARTY, **RABBITMQ_NODES, "minibroker": MiniBrokerServer}
 ONE_PER_RUN = set(RABBITMQ_NODES)
