@@ -124,7 +124,15 @@ class Queues:
     def declare_shared(self, name: str, headers: Headers) -> None:
         """Declare the queue of a `/queue/` destination that is not in `declared`."""
         self.declare("queue", name, headers)
-        existing = self._channel.vhost.queues
+        vhost = self._channel.vhost
+        existing = vhost.queues
+        is_exclusive = name in self._channel.connection._exclusive_queues
+        if is_exclusive and "persistent" in headers and not {"durable", "exclusive"} & set(headers):
+            vhost.broker.on_warning(
+                f"queue {name!r} in vhost {vhost.name!r}: as on RabbitMQ, the STOMP header "
+                "persistent:false declared it exclusive, so it is deleted with its messages when "
+                "the client disconnects. Omit the header to declare a durable queue"
+            )
         if len(self.declared) > 1000 + 2 * len(existing):
             self.declared &= existing.keys()
         self.declared.add(name)

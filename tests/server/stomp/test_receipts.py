@@ -78,3 +78,17 @@ def test_an_ack_from_an_earlier_connection_settles_no_other_message(broker):
     (old,), (new,) = first.feed(subscribe), second.feed(subscribe)
     assert summary(second.send("ACK", id=old.headers["ack"])) == ["Invalid header"]
     assert summary(second.send("ACK", id=new.headers["ack"], receipt="r")) == ["r"]
+
+
+@pytest.mark.parametrize(
+    ("headers", "warns"),
+    [
+        ({"persistent": "false"}, True),
+        ({"persistent": "true"}, False),
+        ({"persistent": "false", "exclusive": "true"}, False),
+        ({"durable": "false"}, False),
+    ],
+)
+def test_a_queue_that_is_exclusive_by_accident_causes_a_warning(broker, caplog, headers, warns):
+    Stomp(broker).connect().send("SEND", destination="q", **headers)
+    assert ("declared it exclusive" in caplog.text) == warns
