@@ -29,14 +29,14 @@ def connect(target, **options):
     ids=["ascending", "descending", "older", "none"],
 )
 def test_newest_subprotocol_is_chosen_for_any_origin(target, offered, chosen):
-    with connect(target, subprotocols=offered, origin="https://shop.example") as websocket:
+    with connect(target, subprotocols=offered, origin="https://example.org") as websocket:
         assert websocket.getheaders().get("sec-websocket-protocol") == chosen
         websocket.send(encode(LOGIN.format(target.vhost)))
         assert websocket.recv().startswith("CONNECTED\n")
 
 
 def test_only_rabbitmq_admits_guest_from_a_foreign_origin(target):
-    with connect(target, origin="https://shop.example") as websocket:
+    with connect(target, origin="https://example.org") as websocket:
         websocket.send(encode("CONNECT login:guest, passcode:guest"))
         command = websocket.recv().partition("\n")[0]
     assert command == {"minibroker": "ERROR", "rabbitmq": "CONNECTED"}[target.kind]
