@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from abc import abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
@@ -22,7 +21,6 @@ from ..errors import (
     ChannelInvalid,
     CommandInvalid,
     NotAllowed,
-    PublisherRefused,
     SyntaxInvalid,
 )
 from ..model.access import AnswerPending
@@ -251,11 +249,6 @@ class MethodConnection(ServerConnection):
         if self.deferred is None:
             return self.flow_control.blocks_all
         return self._must_wait_for_space(self.deferred[1])
-
-    def _must_wait_for_space(self, publish: PublishDeferred) -> bool:
-        with suppress(PublisherRefused):  # the retry reports it
-            return not publish.recheck() and self.flow_control.should_wait
-        return False
 
     def take(self) -> list[Piece]:
         """Return and clear the pending output, after repeating the parked publishes that fit."""

@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum
 from functools import partial
 from typing import Protocol, cast
 
-from ..errors import AMQPError, ConnectionForced, ResourceError
+from ..errors import AMQPError, ConnectionForced, PublisherRefused, ResourceError
 from ..model.access import AnswerPending
+from ..model.admission import PublishDeferred
 from ..model.client_errors import Client, client_name
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
@@ -446,6 +448,11 @@ class ServerConnection(AbstractServerConnection):
     def stays_blocked(self) -> bool:
         """Return whether the cause for which this client was blocked still applies."""
         return self.flow_control.should_wait
+
+    def _must_wait_for_space(self, publish: PublishDeferred) -> bool:
+        with suppress(PublisherRefused):  # the retry reports it
+            return not publish.recheck() and self.flow_control.should_wait
+        return False
 
     def consume_held(self, data: bytes) -> None:
         """Handle the input that `hold` has postponed."""

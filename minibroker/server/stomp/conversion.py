@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
+from operator import attrgetter
+from typing import Any
 
 from ...wire.amqp import encode_properties_cached
 from ...wire.amqp.encoded_properties import for_reading
@@ -15,10 +17,14 @@ from ...wire.typed_values import Long, RawLongString
 
 TEMP_QUEUE, REPLY_QUEUE = "/temp-queue/", "/reply-queue/"
 BOOLEANS = {"true": True, "True": True, "false": False, "False": False}
-_PROPERTY_HEADERS = frozenset({
-    "destination", "content-type", "content-encoding", "persistent", "priority", "correlation-id",
-    "reply-to", "expiration", "amqp-message-id", "timestamp", "type", "user-id", "app-id",
-})  # fmt: skip
+_PROPERTIES = {
+    "app-id": "app_id", "user-id": "user_id", "type": "type", "timestamp": "timestamp",
+    "amqp-message-id": "message_id", "expiration": "expiration", "reply-to": "reply_to",
+    "correlation-id": "correlation_id", "priority": "priority", "persistent": "delivery_mode",
+    "content-encoding": "content_encoding", "content-type": "content_type",
+}  # fmt: skip
+"""The property of each header that has one, in the order in which RabbitMQ sends them."""
+_values_of = attrgetter(*_PROPERTIES.values())
 _DESTINATION_PREFIXES = "/exchange", "/topic", "/queue", "/amq/queue", REPLY_QUEUE
 _TEXT_ARGUMENTS = "x-dead-letter-exchange", "x-dead-letter-routing-key", "x-max-age", "x-queue-type"
 _INTEGER_ARGUMENTS = (
@@ -59,24 +65,19 @@ def _text(name: str, value: str) -> str:
 
 def to_properties(headers: Headers) -> Properties:
     """Return the validated properties for the headers of a `SEND`. Raises `STOMPError`."""
-    get = headers.get
-    priority, timestamp = get("priority"), get("timestamp")
-    table = {name: value for name, value in headers.items() if name not in _PROPERTY_HEADERS}
-    properties = Properties(
-        get("content-type"),
-        get("content-encoding"),
-        table,
-        PERSISTENT if get("persistent") in ("true", "True") else None,
-        None if priority is None else integer("priority", priority, 0, 255),
-        get("correlation-id"),
-        get("reply-to"),
-        get("expiration"),
-        get("amqp-message-id"),
-        None if timestamp is None else timestamp_of(integer("timestamp", timestamp, 0)),
-        get("type"),
-        get("user-id"),
-        get("app-id"),
-    )
+    table, fields = {}, dict[str, Any]()
+    for name, value in headers.items():
+        if name in _PROPERTIES:
+            fields[_PROPERTIES[name]] = value
+        elif name != "destination":
+            table[name] = value
+    if "persistent" in headers:
+        fields["delivery_mode"] = PERSISTENT if BOOLEANS.get(headers["persistent"]) else None
+    if "priority" in headers:
+        fields["priority"] = integer("priority", headers["priority"], 0, 255)
+    if "timestamp" in headers:
+        fields["timestamp"] = timestamp_of(integer("timestamp", headers["timestamp"], 0))
+    properties = Properties(headers=table, **fields)
     if not properties.is_plain():
         properties.headers = {name: _field(value) for name, value in table.items()}
         try:
@@ -103,29 +104,18 @@ def to_headers(properties: Properties) -> list[tuple[str, str]]:
             headers.append((name, str(value)))
         elif type(value) is RawLongString:
             headers.append((name, value.decode(errors="surrogateescape")))
-    reply_to, time = properties.reply_to, properties.timestamp
-    if reply_to is not None and not reply_to.startswith(_DESTINATION_PREFIXES):
-        reply_to = f"{REPLY_QUEUE}{reply_to}"
-    for name, value in (
-        ("app-id", properties.app_id),
-        ("user-id", properties.user_id),
-        ("type", properties.type),
-        ("timestamp", int(time.timestamp()) if isinstance(time, datetime) else time),
-        ("amqp-message-id", properties.message_id),
-        ("expiration", properties.expiration),
-        ("reply-to", reply_to),
-        ("correlation-id", properties.correlation_id),
-        ("priority", properties.priority),
-        (
-            "persistent",
-            "true" if properties.delivery_mode == PERSISTENT else properties.delivery_mode,
-        ),
-        ("content-encoding", properties.content_encoding),
-        ("content-type", properties.content_type),
-    ):
+    for name, value in zip(_PROPERTIES, _values_of(properties), strict=True):
         if value is not None:
-            headers.append((name, str(value)))
+            headers.append((name, _format_property(name, value)))
     return headers
+
+
+def _format_property(name: str, value: object) -> str:
+    if name == "persistent" and value == PERSISTENT:
+        return "true"
+    if name == "reply-to" and not str(value).startswith(_DESTINATION_PREFIXES):
+        return f"{REPLY_QUEUE}{value}"
+    return str(int(value.timestamp()) if isinstance(value, datetime) else value)
 
 
 def queue_arguments(headers: Headers) -> Table:

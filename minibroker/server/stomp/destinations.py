@@ -19,10 +19,10 @@ TOPIC_EXCHANGE = "amq.topic"
 _PREFIX = re.compile(r"/(exchange|queue|topic|temp-queue|amq/queue)(?=/|\Z)")
 _KIND_NAMES = {"temp-queue": "temp_queue", "amq/queue": "amqqueue"}
 _TO_ESCAPE = re.compile(rb"[^ -\x7f]|[/%]")
-_DEFAULT_FLAGS: dict[str, dict[str, bool | None]] = {
-    "queue": {"durable": True},
-    "exchange": {"exclusive": True, "auto-delete": True},
-    "topic": {"exclusive": False, "auto-delete": True},
+_DEFAULT_FLAGS = {
+    "queue": {"durable": "true"},
+    "exchange": {"durable": "false", "exclusive": "true", "auto-delete": "true"},
+    "topic": {"durable": "false", "exclusive": "false", "auto-delete": "true"},
 }
 
 
@@ -139,25 +139,18 @@ class Queues:
 
     def declare(self, kind: str, name: str, headers: Headers) -> None:
         """Declare the queue for a kind of destination. Raises `AMQPError`."""
-        flags = dict(_DEFAULT_FLAGS[kind])
-        for header, value in headers.items():
-            if header in {"durable", "persistent"}:
-                if value not in BOOLEANS:
-                    raise invalid_value(header, value, "true or false")
-                flags["durable"] = BOOLEANS[value]
-            elif header in {"exclusive", "auto-delete"}:
-                flags[header] = BOOLEANS.get(value)
-        durable = bool(flags.get("durable"))
-        exclusive, auto_delete = (
-            not durable if flags.get(each) is None else bool(flags[each])
-            for each in ("exclusive", "auto-delete")
-        )
+        flags = _DEFAULT_FLAGS[kind] | headers
+        flag = ["durable", *(each for each in headers if each in {"durable", "persistent"})][-1]
+        durable = BOOLEANS.get(flags[flag])
+        if durable is None:
+            raise invalid_value(flag, flags[flag], "true or false")
+        exclusive = BOOLEANS.get(flags.get("exclusive", ""), not durable)
         if not (durable or self._channel.vhost.profile.transient_nonexclusive_queues):
             exclusive |= "exclusive" not in headers
         self._channel.declare_queue(
             name,
             durable=durable,
             exclusive=exclusive,
-            auto_delete=auto_delete,
+            auto_delete=BOOLEANS.get(flags.get("auto-delete", ""), not durable),
             arguments=queue_arguments(headers),
         )

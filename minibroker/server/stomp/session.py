@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -99,18 +98,21 @@ class Session:
 
     def handle(self, command: str, headers: Headers) -> None:
         """Handle a frame other than `SEND`, `CONNECT` and `DISCONNECT`."""
+        if command != "ACK":
+            self.drain()  # earlier deliveries and receipts precede this frame's receipt
         if command in {"ACK", "NACK"}:
-            settle = self.subscriptions.settlement(command, headers)
-            if "transaction" in headers:
-                self.transactions.add(self.transactions.get(command, headers), settle)
-            else:
-                settle()
+            self._settle(command, headers)
         elif command == "COMMIT":
             self._commit(headers)
             return
-        elif command in _HANDLERS:
-            self.drain()  # earlier deliveries and receipts precede this frame's receipt
-            _HANDLERS[command](self, headers)
+        elif command == "SUBSCRIBE":
+            self.subscriptions.subscribe(headers)
+        elif command == "UNSUBSCRIBE":
+            self.subscriptions.unsubscribe(headers)
+        elif command == "BEGIN":
+            self.transactions.begin(headers)
+        elif command == "ABORT":
+            self.transactions.remove(self.transactions.get(command, headers))
         else:
             raise STOMPError("Bad command", f'Could not interpret command "{command:.100}"\n')
         if "receipt" in headers:
@@ -124,13 +126,15 @@ class Session:
         if receipts:
             self.receipts.expect()
         self.transactions.commit(transaction)
-        self.transactions.remove(headers["transaction"])
         for each in receipts:
             self.receipts.add(each)
 
-    def _abort(self, headers: Headers) -> None:
-        self.transactions.get("ABORT", headers)
-        self.transactions.remove(headers["transaction"])
+    def _settle(self, command: str, headers: Headers) -> None:
+        settle = self.subscriptions.settlement(command, headers)
+        if "transaction" in headers:
+            self.transactions.add(self.transactions.get(command, headers), settle)
+        else:
+            settle()
 
     # -- Output
 
@@ -157,11 +161,3 @@ class Session:
         )
         named = "subscription", tag[2:]
         self._connection.write(error_frame("Server cancelled subscription", detail, named))
-
-
-_HANDLERS: Mapping[str, Callable[[Session, Headers], None]] = {
-    "SUBSCRIBE": lambda session, headers: session.subscriptions.subscribe(headers),
-    "UNSUBSCRIBE": lambda session, headers: session.subscriptions.unsubscribe(headers),
-    "BEGIN": lambda session, headers: session.transactions.begin(headers),
-    "ABORT": Session._abort,
-}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ...errors import AMQPError, NotAllowed, PublisherRefused
+from ...errors import AMQPError, NotAllowed
 from ...model.access import AnswerPending
 from ...model.admission import PublishDeferred
 from ...version import __version__
@@ -98,11 +98,14 @@ class STOMPConnection(ServerConnection):
 
     def _try_frame(self, command: str, headers: Headers, body: bytes) -> bool:
         """Handle a frame, or return `False` if it must be repeated. Raises fatal errors."""
-        if self.version == "1.0":
-            headers = _trimmed(headers)
         try:
-            if command != "SEND" or self.session is None:
-                self._handle(command, headers, body)
+            if self.session is None and not self._connect(command, headers):
+                return True
+            if self.version == "1.0":
+                headers = _trimmed(headers)
+            assert self.session is not None
+            if command != "SEND":
+                self._handle(self.session, command, headers)
             elif self.flow_control.blocks_all and not self.incomplete.size:
                 return False
             else:
@@ -125,28 +128,29 @@ class STOMPConnection(ServerConnection):
             self.incomplete.clear()
         return True
 
-    def _handle(self, command: str, headers: Headers, body: bytes) -> None:
-        if self.session is None:
-            if command in CONNECT:
-                self._connect(headers)
-            elif not self.settings.stomp_implicit_connect:
-                raise STOMPError("Illegal command", "You must log in using CONNECT first")
-            elif not self._connect({}, is_implicit=True):
-                self.hang_up("")
-            elif command == "SEND":
-                self._session.send(_trimmed(headers), body)
-            else:
-                self._handle(command, _trimmed(headers), body)
-        elif command in CONNECT:
+    def _handle(self, session: Session, command: str, headers: Headers) -> None:
+        if command in CONNECT:
             raise STOMPError("Illegal command", "You are already logged in", is_fatal=True)
-        elif command == "DISCONNECT":
+        if command == "DISCONNECT":
             self._disconnect = headers
             self.drain()
         else:
-            self.session.handle(command, headers)
+            session.handle(command, headers)
 
-    def _connect(self, headers: Headers, is_implicit: bool = False) -> bool:
-        """Log the client in, and return whether that succeeded. It may then try again."""
+    def _connect(self, command: str, headers: Headers) -> bool:
+        """Log the client in, and return whether its frame remains to be handled."""
+        if command in CONNECT:
+            self._log_in(headers, is_implicit=False)
+            return False
+        if not self.settings.stomp_implicit_connect:
+            raise STOMPError("Illegal command", "You must log in using CONNECT first")
+        self._log_in({}, is_implicit=True)
+        if self.session is None:
+            self.hang_up("")
+        return self.session is not None
+
+    def _log_in(self, headers: Headers, is_implicit: bool) -> None:
+        """Open the session, or send an error after which the client may try again."""
         version = negotiate_version(headers)
         headers = _trimmed(headers) if version == "1.0" else headers
         sending, receiving = negotiate_heartbeats(headers)
@@ -157,13 +161,13 @@ class STOMPConnection(ServerConnection):
             self.attach(vhost)
         except LoginRefused as refusal:
             self._send_error(describe_refusal(refusal))
-            return False
+            return
         except NotAllowed as error:
             self.owner.log("frame refused", reason=error.log_text, user=self.user)
             self.record_error(error._description)
             self.user = ""
             self._send_error(STOMPError("Bad CONNECT", f"Virtual host '{vhost}' access denied"))
-            return False
+            return
         self.state, self.version, self.session = OPEN, version, Session(self, version)
         self.heartbeats.start(self.now(), receiving, sending)
         if not is_implicit:
@@ -174,7 +178,6 @@ class STOMPConnection(ServerConnection):
                 ("version", version),
             )
             self.write(stomp.frame("CONNECTED", answer))
-        return True
 
     # -- Flow control
 
@@ -182,9 +185,7 @@ class STOMPConnection(ServerConnection):
         """Return whether the client must still wait, and renew its claim for disk space."""
         if self._deferred is None:
             return self.flow_control.blocks_all
-        with suppress(PublisherRefused):  # the retry reports it
-            return not self._deferred.recheck() and self.flow_control.should_wait
-        return False
+        return self._must_wait_for_space(self._deferred)
 
     def consume_held(self, data: bytes) -> None:
         """Handle the postponed input, starting with the frame that had to wait."""
@@ -192,11 +193,6 @@ class STOMPConnection(ServerConnection):
         self.consume(data)
 
     # -- Output
-
-    @property
-    def _session(self) -> Session:
-        assert self.session is not None
-        return self.session
 
     def drain(self) -> None:
         """Encode the model's delivery queue, and complete a `DISCONNECT` that waited for it."""

@@ -25,6 +25,7 @@ MAX_BYTES = 128 << 20
 class Transaction:
     """The postponed frames of one transaction."""
 
+    name: str
     actions: deque[Callable[[], object]] = field(default_factory=deque)
     receipts: list[str] = field(default_factory=list)
     """The receipts that its `SEND` frames have requested."""
@@ -47,7 +48,7 @@ class Transactions:
         name = _name("BEGIN", headers)
         if name in self._open:
             raise STOMPError("Bad transaction", f'The transaction "{name}" has already begun\n')
-        self._open[name] = transaction = Transaction()
+        self._open[name] = transaction = Transaction(name)
         self._count(transaction, len(name))
 
     def get(self, command: str, headers: Headers) -> Transaction:
@@ -80,33 +81,24 @@ class Transactions:
 
     def commit(self, transaction: Transaction) -> None:
         """Apply a transaction's actions. If one raises, another call continues with that one."""
-        self._stop_counting(transaction)
-        try:
-            while transaction.actions:
-                transaction.actions[0]()
-                transaction.actions.popleft()
-        finally:
-            if self._alarm is not None:
-                self._alarm.update()
+        while transaction.actions:
+            transaction.actions[0]()
+            transaction.actions.popleft()
+        self.remove(transaction)
 
-    def _stop_counting(self, transaction: Transaction) -> None:
-        if self._alarm is not None:
-            self._alarm.remove_uncommitted(transaction.counted)
-        transaction.counted = 0
-
-    def remove(self, name: str) -> None:
+    def remove(self, transaction: Transaction) -> None:
         """Forget a transaction that is committed or aborted."""
-        transaction = self._open.pop(name)
+        del self._open[transaction.name]
         self._frames -= transaction.frames
         self._size -= transaction.size
-        if transaction.counted and self._alarm is not None:
-            self._stop_counting(transaction)
+        if self._alarm is not None:
+            self._alarm.remove_uncommitted(transaction.counted)
             self._alarm.update()
 
     def clear(self) -> None:
         """Abort all transactions."""
-        for name in list(self._open):
-            self.remove(name)
+        for each in list(self._open.values()):
+            self.remove(each)
 
 
 def _name(command: str, headers: Headers) -> str:
