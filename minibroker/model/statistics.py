@@ -29,12 +29,6 @@ def count_size(histogram: list[int], size: int) -> None:
     histogram[-1] += size
 
 
-def uncount_size(histogram: list[int], size: int) -> None:
-    """Undo `count_size`, for a publish that will be repeated."""
-    histogram[bisect_left(SIZE_BUCKETS, size)] -= 1
-    histogram[-1] -= size
-
-
 Counts = dict[str, int]
 """Counters by their RabbitMQ names. Zero values are included."""
 

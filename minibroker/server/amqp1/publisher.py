@@ -14,7 +14,7 @@ from ...errors import AccessRefused, AMQPError, ConnectionForced, NotFound
 from ...model.access import AnswerPending
 from ...model.flow_control import ADMITTED
 from ...model.queues import BaseQueue
-from ...model.statistics import count_size, uncount_size
+from ...model.statistics import count_size
 from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
 from ...wire.amqp1.sections import Sections, find_data_body, read
 from ...wire.amqp1.values import Symbol
@@ -183,15 +183,12 @@ class PublisherLink(IncomingLink):
         else:
             body = data[start:]
         (exchange, key), properties = known
-        count_size(session.model.vhost.broker.size_histogram, len(body))
         try:  # the connection has already applied flow control
             tag = session.model.publish(exchange, key, body, properties, not settled, ADMITTED)
         except NotFound as error:
             self._undeliverable(error, delivery, settled)
             return
-        except AnswerPending:
-            uncount_size(session.model.vhost.broker.size_histogram, len(body))
-            raise
+        count_size(session.model.vhost.broker.size_histogram, len(body))
         if not settled:
             self.pending += 1
             session.unconfirmed[tag] = self, delivery

@@ -10,13 +10,12 @@ from __future__ import annotations
 from functools import lru_cache
 
 from ...errors import AMQPError
-from ...model.access import AnswerPending
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, validate_publish
 from ...model.connection import Connection
 from ...model.events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import BaseQueue, Entry
-from ...model.statistics import count_size, uncount_size
+from ...model.statistics import count_size
 from ...wire import mqtt
 from ...wire.amqp import encode_properties_cached
 from ...wire.fields import Table
@@ -251,11 +250,9 @@ class Session:
 
         `timeout` is passed to `Channel.publish`.
         """
-        if message.qos == 2:
-            if message.identifier in self.unreleased:  # a retransmission
-                self._acknowledge(message.identifier, Reason.SUCCESS)
-                return
-            self.unreleased.add(message.identifier)
+        if message.qos == 2 and message.identifier in self.unreleased:  # a retransmission
+            self._acknowledge(message.identifier, Reason.SUCCESS)
+            return
         try:
             values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         except AMQPError as error:
@@ -269,22 +266,15 @@ class Session:
                 self._confirming = self._model.channel(2)
                 self._confirming.confirm_select()
             channel = self._confirming
-        count_size(self._vhost.broker.size_histogram, len(message.body))
         mandatory = self._is_5 and message.qos > 0
-        try:
-            tag = channel.publish(self._exchange, key, message.body, values, mandatory, timeout)
-        except AnswerPending:
-            self._undo_publish(message)
-            raise
+        tag = channel.publish(self._exchange, key, message.body, values, mandatory, timeout)
+        count_size(self._vhost.broker.size_histogram, len(message.body))
         if message.retain:
             tag = self._retained.store(channel, message.topic, message.body, values)
         if message.qos:
             self._awaited[tag] = message.identifier
-
-    def _undo_publish(self, message: Publish) -> None:
-        uncount_size(self._vhost.broker.size_histogram, len(message.body))
-        if message.qos == 2:  # or else the repetition would count as a retransmission
-            self.unreleased.remove(message.identifier)
+            if message.qos == 2:
+                self.unreleased.add(message.identifier)
 
     def report_refusal(self, error: AMQPError, topic: str, body: bytes | int) -> None:
         """Report a PUBLISH that is refused before its conversion. `body` may be only a size."""
