@@ -90,6 +90,8 @@ def _parse_head(text: str) -> tuple[str, Headers]:
         if "\r" in text:
             raise _malformed("A carriage return in a header must be written as \\r")
     command, *lines = text.split("\n")
+    if command.endswith(" HTTP/1.1"):
+        raise _malformed("This port is for STOMP over TCP; a WebSocket needs the Web STOMP port")
     if len(lines) > MAX_HEADERS:
         raise _malformed(f"The frame exceeds the limit of {MAX_HEADERS} headers")
     headers: Headers = {}

@@ -75,3 +75,10 @@ def test_the_settings_choose_the_vhost_the_exchange_and_what_a_nack_does(broker)
 def test_a_topic_subscription_works_without_transient_shared_queues_too(make_broker, profile):
     client = Stomp(make_broker(profile=profile)).connect()
     assert summary(client.send("SUBSCRIBE", destination="/topic/a", receipt="r")) == ["r"]
+
+
+def test_a_websocket_on_the_tcp_port_is_refused_at_once(broker):
+    client = Stomp(broker)
+    (error,) = client.feed(b"GET /ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n\r\n")
+    assert client.is_closed
+    assert b"Web STOMP port" in error.body
