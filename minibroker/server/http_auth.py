@@ -200,7 +200,15 @@ def _parse(check: str, body: bytes) -> Answer:
     if word == "deny":
         return Answer(False)
     if check == "user" and word.rstrip() == "allow":
+        if tags and not text.isprintable():
+            logger.warning("a tag from auth_http.user_path has no effect: it has a line break")
         return Answer(True, tuple(filter(None, tags)))
-    if text != "allow":
-        raise _ServiceError("the response must be 'allow' or 'deny', without a line break")
+    if text != "allow":  # The body is not shown, because an error page may quote the password.
+        raise _ServiceError(f"{_mistake(text)}; expected 'allow' or 'deny'")
     return Answer(True)
+
+
+def _mistake(text: str) -> str:
+    if text.strip() in {"allow", "deny"}:
+        return "the response has a line break"
+    return "the response has further characters" if "allow" in text[:8] else "unknown response"

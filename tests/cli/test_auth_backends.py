@@ -96,6 +96,10 @@ def test_an_unusable_backend_stops_the_start_only_if_there_is_no_other(read, tex
         read(f"auth_backends.1 = http|{text}", **files)
 
 
+def test_a_key_of_a_backend_that_is_not_listed_names_the_missing_line(read):
+    assert "auth_backends has no" in str(read("auth_http.http_method = post").notes)
+
+
 @pytest.mark.parametrize(
     ("host", "options", "is_allowed"),
     [

@@ -59,6 +59,8 @@ def translate(config: Configuration, plugins: Plugins) -> None:
         config.take_all(prefix)
         if chain:
             config.auth_backends[setting] = tuple(chain)
+    for key in config.keys("auth_http.") if "_http" not in vars(backends) else ():
+        config.ignore(key, "has no effect, because auth_backends has no usable http backend")
 
 
 def _leave_out(config: Configuration, key: str, error: Exception, remedy: Remedy | None) -> None:

@@ -38,6 +38,22 @@ def test_a_malformed_response_denies_and_reveals_no_password(service, caplog, an
     assert "hunter2" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("check", "answer", "cause"),
+    [
+        ("vhost", "allow\n", "has a line break"),
+        ("user", "allow management\n", "has a line break"),
+        ("user", '"allow"', "further characters"),
+        ("vhost", "allow management", "further characters"),
+        ("user", "yes", "unknown response"),
+    ],
+)
+def test_the_log_names_the_mistake_in_a_response(service, caplog, check, answer, cause):
+    service.answer = lambda _: answer
+    HttpAuth(**service.paths)._ask(check, QUERY)
+    assert cause in caplog.text
+
+
 def test_a_redirect_to_another_origin_is_not_followed(service):
     with socket.create_server(("127.0.0.1", 0)) as other:
         location = f"Location: http://127.0.0.1:{other.getsockname()[1]}/?{QUERY}\r\n"
