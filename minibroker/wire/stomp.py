@@ -38,13 +38,8 @@ class STOMPError(FrameInvalid):
         """Whether the connection closes. RabbitMQ keeps it open after most errors."""
 
     @property
-    def reply_text(self) -> str:
-        """The summary and the details, for the log."""
-        return f"{self.summary} - {str(self).strip():.500}"
-
-    @property
-    def _description(self) -> str:
-        return self.reply_text
+    def _protocol_name(self) -> str:
+        return self.summary
 
 
 class FrameTooLarge(STOMPError):

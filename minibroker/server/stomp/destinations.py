@@ -74,11 +74,11 @@ def _checked(name: str) -> str:
 def destination_of(command: str, headers: Headers) -> Destination:
     """Return the destination of a `SEND` or `SUBSCRIBE`. Raises `STOMPError`."""
     text = headers.get("destination")
-    if not text:
-        if text is not None:
-            raise STOMPError("Invalid destination", "Destination cannot be blank")
+    if text is None:
         detail = f"\"{command}\" must include a 'destination' header\n"
         raise STOMPError("Missing destination", detail)
+    if not text:
+        raise STOMPError("Invalid destination", "Destination cannot be blank")
     found = parse(text)
     if found.kind == "temp_queue":
         detail = f"'{text}' is not a valid destination for '{command}'\n"
@@ -125,7 +125,6 @@ class Queues:
         """Declare the queue of a `/queue/` destination that is not in `declared`."""
         self.declare("queue", name, headers)
         vhost = self._channel.vhost
-        existing = vhost.queues
         is_exclusive = name in self._channel.connection._exclusive_queues
         if is_exclusive and "persistent" in headers and not {"durable", "exclusive"} & set(headers):
             vhost.broker.on_warning(
@@ -133,8 +132,8 @@ class Queues:
                 "persistent:false declared it exclusive, so it is deleted with its messages when "
                 "the client disconnects. Omit the header to declare a durable queue"
             )
-        if len(self.declared) > 1000 + 2 * len(existing):
-            self.declared &= existing.keys()
+        if len(self.declared) > 1000 + 2 * len(vhost.queues):
+            self.declared &= vhost.queues.keys()
         self.declared.add(name)
 
     def declare(self, kind: str, name: str, headers: Headers) -> None:

@@ -23,12 +23,9 @@ def negotiate_heartbeats(headers: Headers) -> tuple[int, int]:
     value = headers.get("heart-beat", "0,0")
     if value.count(",") != 1:
         raise invalid_value("heart-beat", value, "two numbers of milliseconds")
-    sent, wanted = (integer("heart-beat", each) for each in value.split(","))
-    return _seconds(wanted), _seconds(sent)
-
-
-def _seconds(milliseconds: int) -> int:
-    return max(milliseconds // 1000, 1) if milliseconds > 0 else 0
+    asked = (integer("heart-beat", each) for each in value.split(","))
+    sent, wanted = (max(each // 1000, 1) if each > 0 else 0 for each in asked)
+    return wanted, sent
 
 
 def log_in(authenticator: Authenticator, headers: Headers) -> str:

@@ -58,10 +58,8 @@ class Session:
             exchange, key = destination.exchange_for(self._topic_exchange), destination.key
             if destination.kind == "queue" and key not in self._queues.declared:
                 self._queues.declare_shared(key, headers)
-            if (
-                "reply-to" in headers
-                and (target := parse(headers["reply-to"])).kind == "temp_queue"
-            ):
+            target = parse(headers["reply-to"]) if "reply-to" in headers else None
+            if target is not None and target.kind == "temp_queue":
                 headers = {**headers, "reply-to": self.subscriptions.reply_queue(target)}
             properties, receipt = to_properties(headers), headers.get("receipt")
             if "transaction" in headers:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from ...errors import AMQPError, NotAllowed
 from ...model.access import AnswerPending
 from ...model.admission import PublishDeferred
+from ...model.naming import storable_text
 from ...version import __version__
 from ...wire import stomp
 from ...wire.stomp import FrameTooLarge, Headers, STOMPError
@@ -120,10 +121,7 @@ class STOMPConnection(ServerConnection):
         except STOMPError as error:
             if error.is_fatal:
                 raise
-            self.owner.log("frame refused", reason=error.log_text, user=self.user)
-            self.record_error(error.log_text, error._refused_exchange)
-            self.drain()
-            self._send_error(error)
+            self._refuse(error, error)
         if self.incomplete.size:
             self.incomplete.clear()
         return True
@@ -163,10 +161,8 @@ class STOMPConnection(ServerConnection):
             self._send_error(describe_refusal(refusal))
             return
         except NotAllowed as error:
-            self.owner.log("frame refused", reason=error.log_text, user=self.user)
-            self.record_error(error._description)
+            self._refuse(error, STOMPError("Bad CONNECT", f"Virtual host '{vhost}' access denied"))
             self.user = ""
-            self._send_error(STOMPError("Bad CONNECT", f"Virtual host '{vhost}' access denied"))
             return
         self.state, self.version, self.session = OPEN, version, Session(self, version)
         self.heartbeats.start(self.now(), receiving, sending)
@@ -209,6 +205,14 @@ class STOMPConnection(ServerConnection):
             if "receipt" in self._disconnect:
                 self.write(receipt_frame(self._disconnect["receipt"]))
             self.hang_up("closed by the client")
+
+    def _refuse(self, cause: AMQPError, answer: STOMPError) -> None:
+        """Log and answer an error after which the connection stays open."""
+        text = storable_text(cause._description.strip())
+        self.owner.log("frame refused", reason=text, user=self.user)
+        self.record_error(text, cause._refused_exchange)
+        self.drain()
+        self._send_error(answer)
 
     def _send_error(self, error: AMQPError) -> None:
         if isinstance(error, STOMPError):
