@@ -5,7 +5,15 @@ from __future__ import annotations
 import logging
 
 logger = logging.getLogger("minibroker.server")
-_WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped", "headers omitted"}
+_WARNINGS = {
+    "login refused",
+    "closing",
+    "channel closed",
+    "frame refused",
+    "blocked",
+    "dropped",
+    "headers omitted",
+}
 
 
 def log_event(peer: str, event: str, fields: dict[str, object]) -> None:

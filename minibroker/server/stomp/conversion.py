@@ -57,7 +57,8 @@ def _field(value: str) -> str | RawLongString:
     return value
 
 
-def _text(name: str, value: str) -> str:
+def utf8(name: str, value: str) -> str:
+    """Return the value of the header `name`. Raises `STOMPError` unless it is valid UTF-8."""
     if _field(value) is not value:
         raise invalid_value(name, value, "UTF-8")
     return value
@@ -123,7 +124,7 @@ def queue_arguments(headers: Headers) -> Table:
     arguments: dict[str, FieldValue] = {}
     for name, value in headers.items():
         if name in _TEXT_ARGUMENTS:
-            arguments[name] = _text(name, value).strip(" ")
+            arguments[name] = utf8(name, value).strip(" ")
         elif name in _INTEGER_ARGUMENTS:
             arguments[name] = Long(integer(name, value))
     return arguments
@@ -136,7 +137,7 @@ def consumer_arguments(headers: Headers) -> Table:
         if name == "x-priority":
             arguments[name] = integer(name, value)
         elif name == "x-stream-filter":
-            arguments[name] = _text(name, value).split(",")
+            arguments[name] = utf8(name, value).split(",")
         elif name == "x-stream-match-unfiltered" and value in BOOLEANS:
             arguments[name] = BOOLEANS[value]
         elif name == STREAM_OFFSET:

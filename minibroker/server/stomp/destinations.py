@@ -98,7 +98,7 @@ def _quote(name: str) -> str:
     return _TO_ESCAPE.sub(lambda found: b"%%%02X" % found[0][0], encode_text(name)).decode()
 
 
-def subscription_queue(key: str, identifier: str, headers: Headers) -> str:
+def queue_for(key: str, identifier: str, headers: Headers) -> str:
     """Return the name of the queue for a subscription to a topic or an exchange.
 
     It is the name that RabbitMQ derives, so a durable subscription finds its queue in imported

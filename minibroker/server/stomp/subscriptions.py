@@ -11,14 +11,9 @@ from ...model.channel import Channel
 from ...model.queues import Entry
 from ...wire.stomp import Headers, STOMPError, escape, header_lines, join_frame
 from ..settings import ServerSettings
-from .conversion import BOOLEANS, TEMP_QUEUE, consumer_arguments, integer, invalid_value, to_headers
-from .destinations import (
-    Destination,
-    Queues,
-    destination_of,
-    format_destination,
-    subscription_queue,
-)
+from . import conversion
+from .conversion import BOOLEANS, TEMP_QUEUE, integer, invalid_value, to_headers, utf8
+from .destinations import Destination, Queues, destination_of, format_destination, queue_for
 
 ACK_MODES = "auto", "client", "client-individual"
 
@@ -43,7 +38,7 @@ def _consumer_tag(command: str, headers: Headers) -> str:
     if identifier is not None:
         if identifier.startswith(TEMP_QUEUE):
             raise STOMPError("Invalid id", f"{command} 'id' may not start with {TEMP_QUEUE}\n")
-        return f"T_{identifier}"
+        return f"T_{utf8('id', identifier)}"
     if "true" in (headers.get("durable"), headers.get("persistent")):
         raise STOMPError("Missing Header", "Header 'id' is required for durable subscriptions")
     if "destination" not in headers:
@@ -85,7 +80,7 @@ class Subscriptions:
         if tag in self._by_tag:
             detail = f"A subscription identified by '{tag}' already exists."
             raise STOMPError("Duplicated subscription identifier", detail, is_fatal=True)
-        arguments = consumer_arguments(headers)
+        arguments = conversion.consumer_arguments(headers)
         if "prefetch-count" in headers:  # as on RabbitMQ, it also applies to later subscriptions
             self._channel.qos(integer("prefetch-count", headers["prefetch-count"], 0, 0xFFFF))
         consume = partial(
@@ -106,7 +101,7 @@ class Subscriptions:
         exchange = destination.exchange_for(self._settings.stomp_exchange)
         is_durable = _is_durable(headers) and "id" in headers
         identifier = headers["id"] if is_durable else f"{self.session}.{self._count}"
-        name = subscription_queue(key, identifier, headers)
+        name = queue_for(key, identifier, headers)
         vhost, connection = channel.vhost, channel.connection
         # Check every permission first, so that a refusal leaves no queue behind.
         connection.access.check("configure", "queue", name)
@@ -155,7 +150,7 @@ class Subscriptions:
             )
         destination, queue = self._by_tag[tag].destination, None
         if destination.kind == "topic" and _is_durable(headers) and "id" in headers:
-            queue = subscription_queue(destination.key, headers["id"], headers)
+            queue = queue_for(destination.key, headers["id"], headers)
             self._channel.connection.access.check("configure", "queue", queue)
         self._channel.cancel(tag)
         self.forget(tag)

@@ -100,9 +100,10 @@ def test_a_damaged_session_has_the_same_result_in_any_reads(examples):
 @pytest.mark.parametrize("text", ["a:b", "\nlogin:x\n\n", "\\n", "\r", "é", "\udcff"])
 def test_header_text_arrives_unchanged(make_broker, text):
     client = Stomp(make_broker()).connect()
-    client.send("SUBSCRIBE", id=text, destination="q", ack="client")
+    name = text.replace("\udcff", "s")
+    client.send("SUBSCRIBE", id=name, destination="q", ack="client")
     (message,) = client.send("SEND", destination="q", note=text)
-    assert (message.headers["subscription"], message.headers["note"]) == (text, text)
+    assert (message.headers["subscription"], message.headers["note"]) == (name, text)
     assert client.send("ACK", id=message.headers["ack"], receipt=text) == [
         ("RECEIPT", {"receipt-id": text}, b"")
     ]
@@ -117,3 +118,8 @@ def test_an_amqp_publisher_cannot_break_a_subscribers_frames(make_broker):
     (message,) = client.read()
     assert (message.headers["destination"], message.body) == ("/topic/a%00%0A:\\", b"x")
     assert message.headers.keys() & {"nul", "kept"} == {"kept"}
+
+
+def test_a_subscription_id_must_be_text_because_the_http_api_lists_it(make_broker):
+    (error,) = Stomp(make_broker()).connect().send("SUBSCRIBE", id="\udcff", destination="q")
+    assert b"must be UTF-8" in error.body
