@@ -6,14 +6,9 @@ import logging
 
 logger = logging.getLogger("minibroker.server")
 _WARNINGS = {
-    "login refused",
-    "closing",
-    "channel closed",
-    "frame refused",
-    "blocked",
-    "dropped",
+    "login refused", "closing", "channel closed", "frame refused", "blocked", "dropped",
     "headers omitted",
-}
+}  # fmt: skip
 
 
 def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
