@@ -244,3 +244,10 @@ def test_variables_can_name_files_in_the_container(read):
     values = read(files, environment)
     found = [values[name] for name in ("heartbeat", "channel-max", "frame-max", "http")]
     assert found == [1, 2, 10003, []]
+
+
+@pytest.mark.parametrize("application", ["stomp", "web_stomp", "auth_backend_http"])
+@pytest.mark.parametrize("words", ["name", "name /unquoted"])
+def test_a_malformed_argument_of_an_optional_plugin_is_only_a_warning(application, words):
+    values = collect_settings({}, {ARGUMENTS: f"-rabbitmq_{application} {words}"})
+    assert f"rabbitmq_{application}" in str(values["notes"])

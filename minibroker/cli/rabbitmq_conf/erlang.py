@@ -64,6 +64,8 @@ RENAMED = {
 """The settings whose key in `rabbitmq.conf` has a different name."""
 _CACHED_BACKEND = "auth_cache.cached_backend"
 _BACKEND_KEYS = {"auth_backends", "http_dispatch.auth_backends", _CACHED_BACKEND}
+_OPTIONAL = *OPTIONAL_SECTIONS, "auth_http.", "auth_cache."
+"""The sections in which an invalid term does not stop the start."""
 MAX_KEY_LENGTH = 255
 _MISPLACED = re.compile(
     r"listeners|tcp|ssl|http_dispatch|rabbitmq_\w+|[^.]*\..*|"
@@ -106,23 +108,24 @@ def read_arguments(text: str, variable: str) -> tuple[list[Setting], list[str]]:
     Raises:
         OptionError: A value is invalid, or a flag loads settings from another file.
     """
-    settings, flags = [], []
+    settings, flags = list[Setting](), []
     for flag, *words in map(str.split, re.split(r"(?<!\S)(?=[-+][a-zA-Z])", text)[1:]):
         if flag in {"-config", "-args_file"}:
             raise OptionError(f"{variable}: {flag} is not supported; use advanced.config instead")
         if flag[0] == "+" or flag[1:] not in PREFIXES:
             flags.append(flag)
             continue
-        if len(words) % 2:
-            raise OptionError(f"{variable}: {flag}: expected NAME VALUE, without spaces in VALUE")
         try:
             # Within one flag, the first value of a name wins.
             pairs = reversed(list(zip(words[::2], words[1::2], strict=True)))
             settings += [(flag[1:], name, parse_term(value)) for name, value in pairs]
         except ValueError as error:
-            raise OptionError(
-                f"{variable}: {flag}: {error}; a path needs double quotes, as in Erlang"
-            ) from None
+            problem = f"{error}; a path needs double quotes, as in Erlang"
+            if len(words) % 2:
+                problem = "expected NAME VALUE, without spaces in VALUE"
+            if not PREFIXES[flag[1:]].startswith(_OPTIONAL):
+                raise OptionError(f"{variable}: {flag}: {problem}") from None
+            settings.append((flag[1:], "term", "invalid"))  # as in `overlay`
     return settings, flags
 
 
@@ -153,7 +156,7 @@ def overlay(entries: dict[str, Entry], settings: Iterable[Setting], source: str)
         try:
             entries.update(_entries(key, value, location))
         except OptionError:
-            if not key.startswith((*OPTIONAL_SECTIONS, "auth_http.", "auth_cache.")):
+            if not key.startswith(_OPTIONAL):
                 raise
             # An unknown key turns its service off.
             entries[f"{key.partition('.')[0]}.term"] = Entry("", location)
