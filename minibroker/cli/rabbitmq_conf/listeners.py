@@ -132,8 +132,9 @@ def _plugin_listeners(
     plugins: Plugins,
 ) -> None:
     if plain:
-        addresses = dict.fromkeys(map(_address, plain.values()))
-        config.set(next(iter(plain)), protocol.option, list(addresses))
+        # Two keys may name one port, but each port 0 is a listener of its own.
+        unique = {key if it["port"] == "0" else _address(it): it for key, it in plain.items()}
+        config.set(next(iter(plain)), protocol.option, list(map(_address, unique.values())))
     elif (
         plugins.enable(protocol.service)
         and f"{protocol.section}listeners.tcp" not in config.entries
