@@ -156,7 +156,11 @@ class TestApplications:
         app = f"--app=echo $$ > session; sleep 1000 & {shlex.join(COMMAND)}"
         test = "touch started; while kill -0 $PPID; do sleep 0.05; done"
         words = [*RUN, *options, app, "--", "sh", "-c", test]
-        with subprocess.Popen(words, env=environment(), cwd=tmp_path) as process:
+        # A shell's background job ignores SIGINT, and its children inherit that.
+        before = signal.signal(signal.SIGINT, signal.default_int_handler)
+        process = subprocess.Popen(words, env=environment(), cwd=tmp_path)
+        signal.signal(signal.SIGINT, before)
+        with process:
             wait_until((tmp_path / "started").exists)
             session = int((tmp_path / "session").read_text())
             assert len(session_processes(session)) >= 2
