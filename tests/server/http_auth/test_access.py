@@ -8,7 +8,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
-import httpx
 import pika
 import pytest
 import websocket
@@ -20,6 +19,7 @@ from minibroker.server.protocol import LOGIN_BUDGET
 from minibroker.testing import TestBroker as KitBroker
 from minibroker.wire import mqtt
 
+from ...management.api_client import ApiClient
 from ...support.waiting import TIMEOUT
 
 CONNECT = mqtt.packet(
@@ -58,11 +58,6 @@ def allows(connection, name):
     except ChannelClosedByBroker:
         return False
     return True
-
-
-def api_of(server, user="ann", password="pw"):
-    url = f"{server.management_url.rstrip('/')}/api/"
-    return httpx.Client(base_url=url, auth=(user, password), trust_env=False, verify=False)
 
 
 @pytest.mark.parametrize(
@@ -179,8 +174,8 @@ def test_web_mqtt_uses_the_chain_of_the_protocols(listen, service):
     assert sock.recv() == b"\x20\x02\0\0"
     sock.close()
     assert service.requests[0].fields["client_id"] == "d"
-    with api_of(server) as ann, api_of(server, "guest", "guest") as guest:
-        assert (ann.get("whoami").status_code, guest.get("whoami").status_code) == (401, 200)
+    assert ApiClient(server.management_url, "ann", "pw")("GET", "/whoami").status == 401
+    assert ApiClient(server.management_url).get("/whoami")["name"] == "guest"
 
 
 def test_the_api_applies_the_services_permissions_without_the_brokers_lock(broker, listen, service):
@@ -198,15 +193,14 @@ def test_the_api_applies_the_services_permissions_without_the_brokers_lock(broke
     channel.publish("", "secret", b"hidden")
     message = {"properties": {}, "payload": "shown", "payload_encoding": "string"}
     get = {"count": 5, "ackmode": "ack_requeue_false", "encoding": "auto"}
-    with api_of(server) as api:
-        assert [each["name"] for each in api.get("vhosts").json()] == ["/"]
-        assert api.put("queues/%2F/q", json={"durable": True}).status_code == 201
-        assert api.post("bindings/%2F/e/amq.topic/q/q", json={"routing_key": "a"}).is_success
-        for key, is_success in (("a", True), ("b", True), ("secret", False)):
-            sent = api.post("exchanges/%2F/amq.topic/publish", json={**message, "routing_key": key})
-            assert sent.is_success is is_success
-        assert len(api.post("queues/%2F/q/get", json=get).json()) == 1
-        assert api.post("queues/%2F/secret/get", json=get).is_client_error
-        assert api.delete("queues/%2F/secret").is_client_error
-        history = api.get("history").raise_for_status().json()["messages"]
-        assert [each["routing_key"] for each in history] == ["b", "a"]
+    api = ApiClient(server.management_url, "ann", "pw")
+    assert [each["name"] for each in api.get("/vhosts")] == ["/"]
+    assert api("PUT", "/queues/%2F/q", {"durable": True}).status == 201
+    assert api("POST", "/bindings/%2F/e/amq.topic/q/q", {"routing_key": "a"}).status == 201
+    for key in ("a", "b", "secret"):
+        sent = api("POST", "/exchanges/%2F/amq.topic/publish", {**message, "routing_key": key})
+        assert sent.status // 100 == (4 if key == "secret" else 2)
+    assert len(api("POST", "/queues/%2F/q/get", get).json) == 1
+    assert api("POST", "/queues/%2F/secret/get", get).status // 100 == 4
+    assert api("DELETE", "/queues/%2F/secret").status // 100 == 4
+    assert [each["routing_key"] for each in api.get("/history")["messages"]] == ["b", "a"]

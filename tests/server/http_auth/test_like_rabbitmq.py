@@ -7,7 +7,6 @@ from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
-import httpx
 import pika
 import pytest
 
@@ -15,6 +14,7 @@ from minibroker import Broker
 from minibroker.cli.options import collect
 from minibroker.wire import mqtt
 
+from ...management.api_client import ApiClient
 from ...support.servers.auth_service import AuthService, response
 from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.waiting import TIMEOUT
@@ -76,11 +76,9 @@ def node(running):
             stack.callback(lambda: connection.is_open and connection.close())
             return connection
 
-        api = f"http://127.0.0.1:{api_port}/api/"
-        client = httpx.Client(base_url=api, auth=("ann", "pw"), trust_env=False, verify=False)
         yield SimpleNamespace(
             service=service, method=method, connect=connect, mqtt_port=mqtt_port,
-            stomp_port=stomp_port, api=stack.enter_context(client),
+            stomp_port=stomp_port, api=ApiClient(f"http://127.0.0.1:{api_port}", "ann", "pw"),
         )  # fmt: skip
 
 
@@ -179,10 +177,10 @@ REQUESTS = {
             topic("write", "x.y"),
         ],
     ),
-    "api login": (lambda node: node.api.get("whoami").raise_for_status(), LOGIN[:1]),
-    "api list": (lambda node: node.api.get("queues").raise_for_status(), LOGIN),
+    "api login": (lambda node: node.api.get("/whoami"), LOGIN[:1]),
+    "api list": (lambda node: node.api.get("/queues"), LOGIN),
     "api declare": (
-        lambda node: node.api.put("queues/%2F/z", json={"durable": True}).raise_for_status(),
+        lambda node: node.api("PUT", "/queues/%2F/z", {"durable": True}),
         [f"{LOGIN[0]}&vhost=%2F", LOGIN[1], resource("configure", "queue", "z")],
     ),
 }
@@ -240,7 +238,7 @@ def test_a_denial_closes_the_channel(node):
 
 def test_the_tags_come_from_the_service(node):
     expected = {"name": "ann", "tags": ["management", "b"], "is_internal_user": False}
-    assert node.api.get("whoami").json() == expected
-    assert node.api.get("users").status_code == 401
+    assert node.api.get("/whoami") == expected
+    assert node.api("GET", "/users").status == 401
     node.service.answer = lambda _: "allow"
-    assert node.api.get("whoami").status_code == 401
+    assert node.api("GET", "/whoami").status == 401
