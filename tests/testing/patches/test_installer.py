@@ -14,6 +14,8 @@ from minibroker.testing.patches.installer import install, release
 
 pytest_plugins = ["pytester"]
 
+from ...support.installed import require_module
+
 
 def wrap(real):
     return wraps(real)(lambda: real())  # noqa: PLW0108 -- `wraps` changes its argument
@@ -36,7 +38,7 @@ def test_wrapper_below_a_foreign_one_is_removed_after_it():
 def test_every_listed_ack_method_exists():
     paths = [path for each in LIBRARIES.values() for path in each.acks]
     for path in paths:
-        import_module(path.partition(":")[0])
+        require_module(path.partition(":")[0])
     assert len([kind for kind, name in ack_methods() if name in vars(kind)]) == len(paths)
 
 
