@@ -66,7 +66,8 @@ def utf8(name: str, value: str) -> str:
 
 def to_properties(headers: Headers) -> Properties:
     """Return the validated properties for the headers of a `SEND`. Raises `STOMPError`."""
-    table, fields = {}, dict[str, Any]()
+    table = {}
+    fields: dict[str, Any] = {}
     for name, value in headers.items():
         if name in _PROPERTIES:
             fields[_PROPERTIES[name]] = value
