@@ -95,7 +95,9 @@ class MQTTConnection(ServerConnection):
         at, self._filters_left = 0, FILTER_BATCH
         try:
             while self.state is not CLOSED:
-                if self._request is not None and not self._continue_request(self._request):
+                if self._request is not None:
+                    if self._continue_request(self._request):
+                        continue  # a rejected CONNECT has closed the connection
                     self.hold(data[at:])
                     return
                 if at == len(data):

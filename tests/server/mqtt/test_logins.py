@@ -117,3 +117,12 @@ def test_an_unknown_protocol_version_is_rejected(make_broker: Callable[..., Brok
     device = Device(make_broker(), 6)
     assert device.connect().codes == b"\0\1"
     assert Device(make_broker()).connect("", clean=False).codes == b"\0\2"
+
+
+@pytest.mark.parametrize("kind", [mqtt.PUBLISH, mqtt.PUBREL, mqtt.PINGREQ])
+def test_a_packet_behind_a_rejected_login_is_ignored(broker, kind):
+    login = b"".join(map(mqtt.text, ("device", "eve", "wrong")))
+    connect = mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + b"\x04\xc2\0\0" + login)
+    device = Device(broker)
+    device.server.receive(connect + mqtt.packet(kind, mqtt.text("a")))
+    assert [each.kind for each in device.read()] == [mqtt.CONNACK]
