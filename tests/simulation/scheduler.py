@@ -12,6 +12,7 @@ import gc
 import secrets
 import sys
 import threading
+import time
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -61,6 +62,8 @@ class Scheduler:
         """The exceptions that terminated threads."""
         self.first = self.current = Thread(self, lambda: None, "main")
         self.threads = [self.first]
+        self.member = threading.local()
+        """Has the attribute `is_simulated` in the real threads that this scheduler runs."""
 
     # -- scheduling
 
@@ -161,6 +164,14 @@ class Scheduler:
     def get_ident(self) -> int:
         return id(self.current)
 
+    def _for_members(self, simulated: Callable[..., Any], real: Callable[..., Any]) -> Any:
+        """Return a function that is `real` for the threads of other brokers in this process."""
+
+        def call(*arguments: object) -> Any:
+            return (simulated if hasattr(self.member, "is_simulated") else real)(*arguments)
+
+        return call
+
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace `threading`, time and `secrets` in the broker with deterministic versions."""
@@ -173,9 +184,11 @@ class Scheduler:
         secret = Random(self.random.random())
         names = patch.object(secrets, "token_urlsafe", lambda size: secret.randbytes(size).hex())
         numbers = patch.object(secrets, "token_bytes", secret.randbytes)
-        sleeping = SimpleNamespace(sleep=self.sleep)
-        clock = patch.multiple(time_slices, monotonic=self.work, time=sleeping)
-        paced = patch.multiple(pacing, monotonic=self.work, time=sleeping)
+        self.member.is_simulated = True
+        sleeping = SimpleNamespace(sleep=self._for_members(self.sleep, time.sleep))
+        work = self._for_members(self.work, time.monotonic)
+        clock = patch.multiple(time_slices, monotonic=work, time=sleeping)
+        paced = patch.multiple(pacing, monotonic=work, time=sleeping)
         for module in users:
             module.threading = self
         gc.collect(0)
@@ -222,6 +235,7 @@ class Thread:
             raise Abandoned
 
     def _run(self) -> None:
+        self._turns.member.is_simulated = True
         try:
             self.wait_for_turn()
             self._target()

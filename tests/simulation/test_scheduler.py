@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from random import Random
 
 import pytest
+
+from minibroker.common import time_slices
 
 from .run import run
 from .scheduler import Scheduler, Stuck
@@ -63,6 +66,14 @@ def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
         world.run()
         stories.append((list(world.trace), world.scheduler.time, world.files.count))
     assert stories[0] == stories[1]
+
+
+def test_the_timer_thread_of_another_broker_does_not_disturb_a_run():
+    scheduler = Scheduler(Random(1))
+    with scheduler.installed(), ThreadPoolExecutor() as pool:
+        before = scheduler.time, scheduler.random.getstate()
+        pool.submit(lambda: (time_slices.monotonic(), time_slices.time.sleep(0.001))).result()
+    assert (scheduler.time, scheduler.random.getstate()) == before
 
 
 def test_a_failing_seed_reports_how_to_repeat_it(monkeypatch):
