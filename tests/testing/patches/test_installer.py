@@ -12,9 +12,9 @@ import pytest
 from minibroker.testing.libraries import CALLBACK_LOGS, LIBRARIES, START_UPS, ack_methods
 from minibroker.testing.patches.installer import install, release
 
-pytest_plugins = ["pytester"]
-
 from ...support.installed import require_module
+
+pytest_plugins = ["pytester"]
 
 
 def wrap(real):
