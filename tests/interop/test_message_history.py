@@ -12,6 +12,7 @@ from minibroker_client import Connection, Producer
 
 from ..management.api_client import ApiClient
 from ..support.installed import require_module
+from ..support.paho_loop import stop_loop
 from ..support.waiting import TIMEOUT, wait_until
 from .amqp_1.clients import python
 
@@ -96,7 +97,7 @@ def test_mqtt(server, api, qos):
         found = acked_message(api)
     finally:
         client.disconnect()
-        client.loop_stop()
+        stop_loop(client)
     assert (found["exchange"], found["routing_key"]) == ("amq.topic", "room.1")
     assert found["publisher"]["protocol"].startswith("MQTT")
 

@@ -18,6 +18,7 @@ from minibroker_client.bridge import Bridge, BridgeLink
 
 from ..client.bridge.conftest import BrokerEnd
 from ..support.installed import require_command, require_module
+from ..support.paho_loop import stop_loop
 from ..support.servers.backends import MosquittoServer
 from ..support.servers.rabbitmq import RabbitMQServer
 from ..support.servers.serve import MiniBrokerServer
@@ -79,7 +80,7 @@ def test_no_confirmed_message_is_lost_when_the_broker_is_killed(
         reader.subscribe("sensors/+/temp", 1)
         assert subscribed.wait(TIMEOUT)
         reader.disconnect()
-        reader.loop_stop()
+        stop_loop(reader)
         sensor = paho_client("sensor", version)
         connect(sensor, port, version)
         sent = [sensor.publish("sensors/7/temp", b"%d" % each, 1) for each in range(MESSAGES)]
@@ -87,14 +88,14 @@ def test_no_confirmed_message_is_lost_when_the_broker_is_killed(
             each.wait_for_publish(TIMEOUT)
             assert each.is_published()
         process.kill()
-        sensor.loop_stop()
+        stop_loop(sensor)
     with serving(tmp_path) as (_, port):
         reader = paho_client("reader", version)
         reader.on_message = note
         connect(reader, port, version)
         assert complete.wait(TIMEOUT), f"{len(got)} of {MESSAGES} messages arrived"
         reader.disconnect()
-        reader.loop_stop()
+        stop_loop(reader)
 
 
 def port_of(url: str | None) -> int:
@@ -247,11 +248,11 @@ class RecordingClient:
 
     def disconnect(self) -> None:
         self.client.disconnect()
-        self.client.loop_stop()
+        stop_loop(self.client)
 
     def abort(self) -> None:
         self.client.socket().shutdown(socket.SHUT_RDWR)
-        self.client.loop_stop()
+        stop_loop(self.client)
 
 
 def session_scenario(port: int) -> list[object]:

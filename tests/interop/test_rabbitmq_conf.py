@@ -15,6 +15,7 @@ import trustme
 from minibroker.cli.options import OptionError, collect
 
 from ..support.installed import not_installed
+from ..support.paho_loop import stop_loop
 from ..support.ports import free_ports
 from ..support.servers.rabbitmq import INSTALLED, RabbitMQServer
 from ..support.servers.serve import MiniBrokerServer
@@ -82,7 +83,7 @@ def mqtt_accepts(port, login=None, context=None):
     client.loop_start()
     assert answered.wait(60)
     client.disconnect()
-    client.loop_stop()
+    stop_loop(client)
     return not reasons[0].is_failure
 
 

@@ -14,6 +14,7 @@ from minibroker import Broker
 from minibroker.management import serve, serve_web_mqtt
 
 from ..support.installed import require_module
+from ..support.paho_loop import stop_loop
 from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ def test_a_client_receives_its_own_published_message(
         client.publish("doors/7", body, 1)
         assert events.get(timeout=TIMEOUT) == ("doors/7", body)
     client.disconnect()
-    client.loop_stop()
+    stop_loop(client)
 
 
 @pytest.mark.integration
@@ -99,7 +100,7 @@ def test_a_client_is_notified_when_the_broker_closes() -> None:
         hosted.close()
         assert events.get(timeout=TIMEOUT) == "gone"
         assert not broker.vhosts["/"].connections
-        client.loop_stop()
+        stop_loop(client)
 
 
 @pytest.mark.integration
@@ -110,7 +111,7 @@ def test_guest_is_rejected_if_the_host_header_is_not_local(
     client, events = connect_paho(address, 5, **names)
     assert events.get(timeout=TIMEOUT) is True
     client.disconnect()
-    client.loop_stop()
+    stop_loop(client)
 
 
 @pytest.mark.integration
@@ -149,7 +150,7 @@ def test_a_client_receives_the_reason_for_a_forced_close(address: tuple[str, int
     assert events.get(timeout=TIMEOUT) == "Session taken over"
     for client in (first, second):
         client.disconnect()
-        client.loop_stop()
+        stop_loop(client)
 
 
 @pytest.mark.integration
@@ -172,7 +173,7 @@ def test_its_own_port_accepts_any_origin_but_guest_only_from_a_local_page(origin
             client, events = connect_paho(own, 4, Origin=origin)
             assert events.get(timeout=TIMEOUT) is not is_accepted
             client.disconnect()
-            client.loop_stop()
+            stop_loop(client)
             broker.users.loopback = frozenset()
 
 

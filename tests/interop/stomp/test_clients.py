@@ -14,6 +14,7 @@ import stomp
 import trustme
 
 from ...support.installed import missing, require_command, require_module
+from ...support.paho_loop import stop_loop
 from ...support.waiting import TIMEOUT
 from ..languages.languages import install_node_packages, run
 from .amqp_side import AmqpSide
@@ -54,7 +55,7 @@ class Peers:
 
     def close(self):
         self._mqtt.disconnect()
-        self._mqtt.loop_stop()
+        stop_loop(self._mqtt)
         self.amqp.close()
 
 

@@ -11,6 +11,7 @@ from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.installed import require_module
+from ....support.paho_loop import stop_loop
 from ....support.servers.backends import MosquittoServer
 from ....support.waiting import TIMEOUT, wait_until
 
@@ -73,7 +74,7 @@ class MqttPeer:
 
     def close(self) -> None:
         self.client.disconnect()
-        self.client.loop_stop()
+        stop_loop(self.client)
 
 
 @pytest.fixture
