@@ -30,7 +30,8 @@ def test_results_and_events_each_report_retries_and_failures(tmp_path):
         closing(Application(server.url, "shop", tmp_path)) as application,
     ):
         api = ApiClient(server.management_url)
-        application.worker()
+        # Retry events are matched by their order, and two children could overtake each other.
+        application.worker(concurrency=1)
         with_result = application.send("flaky", 9)
         only_events = application.send("flaky", 9, ignore_result=True)
         application.send("add", 1, 2, ignore_result=True)
