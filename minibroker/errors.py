@@ -82,6 +82,11 @@ LogDamaged = LogCorrupt
 """The earlier name of `LogCorrupt`."""
 
 
+def describe_corruption(error: LogCorrupt) -> str:
+    """Return the message for a client that cannot open a data directory because of `error`."""
+    return f"the data directory is corrupt ({error}): see `minibroker log check`"
+
+
 class LogVersionUnknown(LogError):
     """The data directory was written by a newer version, in a format that this version
     cannot read.

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.advice import warn_user
-from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown
+from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown, describe_corruption
 from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
@@ -54,11 +54,11 @@ def decode(line: bytes) -> dict[str, Any]:
 def error_message(error: BaseException) -> dict[str, Any]:
     """Describe an exception for `raise_if_error` in another process."""
     is_expected = isinstance(error, LogError | OSError | ValueError | ImportError)
-    text = (str(error) if is_expected else repr(error))[: MAX_LINE // 16]
+    text = str(error) if is_expected else repr(error)
     if isinstance(error, LogCorrupt):
-        text = f"the data directory is corrupt ({text}): see `minibroker log check`"
+        text = describe_corruption(error)
     return {
-        "error": text,
+        "error": text[: MAX_LINE // 16],
         "type": type(error).__name__,
         "process": getattr(error, "process", None),
     }

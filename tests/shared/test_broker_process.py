@@ -168,6 +168,17 @@ def test_a_directory_that_is_not_shared_is_reported(directory, url, monkeypatch)
         Connection(url, connect_timeout=TIMEOUT).connect()
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_the_corruption_error_names_the_file_and_the_command(directory, url, is_shared):
+    exclusive = url.partition("?")[0]
+    with Connection(exclusive, transport_options={"confirm_publish": True}) as connection:
+        for _ in range(2):
+            connection.SimpleQueue("jobs").put(bytes(1000))
+    expected = rf"data directory is corrupt \({corrupt(directory)}.*`minibroker log check`"
+    with pytest.raises(OperationalError, match=expected):
+        Connection(url if is_shared else exclusive, connect_timeout=TIMEOUT).connect()
+
+
 def test_a_corrupt_directory_is_reported_after_a_reconnect_too(directory, url):
     with Connection(url, connect_timeout=TIMEOUT) as connection:
         queue = connection.SimpleQueue("jobs")

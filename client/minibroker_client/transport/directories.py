@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from minibroker.errors import LogError
+from minibroker.errors import LogCorrupt, LogError, describe_corruption
 
 from .. import exceptions
 from ..settings.paths import absolute_path, warn_if_truncated_path_has_data
@@ -31,5 +31,7 @@ def operational_errors() -> Iterator[None]:
         yield
     except TimeoutError:
         raise
+    except LogCorrupt as error:
+        raise exceptions.OperationalError(describe_corruption(error)) from error
     except (LogError, OSError) as error:
         raise exceptions.OperationalError(str(error)) from error
