@@ -55,6 +55,15 @@ def accepting_this_format(text):
     return text.replace("version in (1, 2, 3, 4)", f"version <= {VERSION}")
 
 
+def killing_beat(text):
+    """Make an example kill beat, because py-amqp deadlocks if SIGTERM interrupts its publish."""
+    if "process.kill()" in text:
+        return text
+    assert "process.terminate()" in text
+    stop = 'process.kill() if "beat" in arguments else process.terminate()'
+    return text.replace("process.terminate()", stop)
+
+
 BLOCKS = [
     *(
         case(release, f"{name}:{group[0].line}", group)
@@ -97,6 +106,8 @@ def test_the_commands_and_the_server_configuration_are_valid(manual, tmp_path):
 @pytest.mark.parametrize(("release", "folder"), PROJECTS)
 def test_the_tests_of_an_example_project_pass(release, folder, tmp_path):
     archive_of(release, folder).extractall(tmp_path)
+    for file in tmp_path.glob("**/celery-directory/test_notes.py"):
+        file.write_text(killing_beat(file.read_text(encoding="utf-8")), encoding="utf-8")
     run_tests(tmp_path / folder)
 
 
