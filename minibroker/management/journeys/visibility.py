@@ -61,8 +61,9 @@ class Viewer:
             if self.reads_all or self._may_see(carrier):
                 known = found.pop(report.state, None)
                 # A result has the exception's text, where an event has its `repr`.
-                is_worse = known and known[0].source == "result" != report.source
-                if known and (is_worse or (report.source == NEXT_ATTEMPT and not report.failure)):
+                follows_result = known and known[0].source == "result" != report.source
+                is_bare_retry = report.source == NEXT_ATTEMPT and not report.failure
+                if known and (follows_result or is_bare_retry):
                     found[report.state] = known
                 else:
                     found[report.state] = report, carrier

@@ -22,7 +22,7 @@ from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
 from ..segments import record
-from ..segments.frame import LargeBody
+from ..segments.frame import ChecksummedBody
 from ..segments.log import FRAME_HEADER, Log
 from ..segments.segment import Segment
 from . import journal_records, kinds
@@ -76,7 +76,7 @@ class Batch:
     """The log position of the frame, or 0 until the batch is encoded."""
     parts: list[bytes] = field(default_factory=list)
     """The encoded records, as byte strings to be concatenated."""
-    large: list[LargeBody] = field(default_factory=list)
+    large: list[ChecksummedBody] = field(default_factory=list)
     """The large bodies among `parts`."""
     entries: int = 0
     """The number of store entries that refer to the new messages."""

@@ -27,7 +27,7 @@ from ...wire.amqp.encoded_properties import scan_properties
 from ...wire.properties import Properties
 from ..segments import record
 from ..segments.checksums import LARGE, large_crc32
-from ..segments.frame import LargeBody
+from ..segments.frame import ChecksummedBody
 from .journal_records import pack_values
 from .kinds import MESSAGE
 
@@ -136,7 +136,7 @@ class Encoder:
 
     def encode(
         self, items: list[Item], position: int
-    ) -> tuple[list[bytes], int, int, list[LargeBody]]:
+    ) -> tuple[list[bytes], int, int, list[ChecksummedBody]]:
         """Encode items as consecutive records, starting at log position `position`.
 
         Also sets each message's `position`, and its `stored_size`: the record size divided by the
@@ -147,7 +147,7 @@ class Encoder:
             message records, and the large bodies among the byte strings.
         """
         parts: list[bytes] = []
-        large: list[LargeBody] = []
+        large: list[ChecksummedBody] = []
         entries = total_size = 0
         for item in items:  # `record.encode` is inlined for each kind of item
             kind = type(item)

@@ -33,7 +33,7 @@ HEADER_SIZE = _FIELDS.size + _CRC.size
 OVERHEAD = HEADER_SIZE + len(END)
 SECTOR = 512
 """The smallest unit that a disk writes atomically, in bytes."""
-LargeBody = tuple[int, int, int]
+ChecksummedBody = tuple[int, int, int]
 """A body's index in the parts of a frame, a seed, and the body's CRC-32 with that seed."""
 
 
@@ -59,7 +59,7 @@ def encode(position: int, synced: int, records: bytes) -> bytes:
 
 
 def encode_pieces(
-    position: int, synced: int, parts: Sequence[bytes], large: Sequence[LargeBody]
+    position: int, synced: int, parts: Sequence[bytes], large: Sequence[ChecksummedBody]
 ) -> list[bytes]:
     """Encode the same frame as `encode`, in pieces, without copying or reading its large bodies."""
     pieces: list[bytes] = []

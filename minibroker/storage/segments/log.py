@@ -161,7 +161,7 @@ class Log:
 
     # -- Writing
 
-    def append(self, parts: Sequence[bytes], large: Sequence[frame.LargeBody] = ()) -> None:
+    def append(self, parts: Sequence[bytes], large: Sequence[frame.ChecksummedBody] = ()) -> None:
         """Write encoded records as one frame at `end`, without an fsync.
 
         Args:
