@@ -1,4 +1,14 @@
-"""Consuming from a GUI's event loop, without polling. See `Connection.watch`."""
+"""Consuming from a GUI's event loop, without polling. See `Connection.watch`.
+
+A GUI cannot watch the connection's own socket. Any call may read deliveries from it, heartbeats
+make it readable for nothing, a reconnect replaces it, and an in-process broker has no socket. A
+`Watcher` therefore has a socket pair of its own, or a thread that calls the application's
+scheduling function. That function never runs under the broker's lock, because Tk blocks the caller
+until the GUI thread responds.
+
+After a loss, a timer thread opens the new transport connection, which may take seconds. The GUI
+thread restores the channels, because that can run callbacks such as `on_cancel`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The wait of an idle link, which ends on input from either of its ends, or on a stop request."""
+"""The wait of an idle link, which ends on input from either of its ends, or on a stop request.
+
+A link uses it only when it is quiet, which saves a busy link these system calls.
+"""
 
 from __future__ import annotations
 

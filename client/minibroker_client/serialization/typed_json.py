@@ -1,6 +1,12 @@
 """The JSON serializer, which encodes dates, decimals, UUIDs and bytes in Kombu's format.
 
 Registering a type changes process-wide state, so do it at startup.
+
+Decoding uses msgspec if it is installed, which halves the time. Encoding always uses the standard
+library, so that a message's bytes do not depend on the installed packages. msgspec and orjson
+encode a small dict in 0.2 µs instead of 1.7 µs, but silently write values such as UUIDs as plain
+strings. After the cheapest check for those values, with `marshal`, orjson saves 0.7 µs, which is
+only 7% of the cost of an in-process message.
 """
 
 from __future__ import annotations
