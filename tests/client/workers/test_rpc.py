@@ -254,6 +254,7 @@ def test_expected_error_is_only_sent_to_the_caller(broker, serve, flavour, caplo
 def test_expected_error_without_a_caller_is_a_failure(broker, serve, rpc):
     serve(find_order, raises=[LookupError])
     rpc.send("jobs", 7)
+    broker.settle()
     broker.assert_dead_lettered("jobs")
 
 
