@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[2]
 RELEASES = {
     "0.2.0": "aae7b4f400589f0566199bff7d667dbcffa7bc6c",
     "0.3.0": "cddda66ba334c50794b0846ec507f525f8f600e2",
+    "0.4.0": "9ba4a296cd393ec20abd2354518e819c18813830",
 }
 """The commit of each release, oldest first."""
 LATEST = next(reversed(RELEASES))
