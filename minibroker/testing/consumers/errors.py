@@ -57,20 +57,23 @@ def is_internal(error: BaseException) -> bool:
     return all(map(_is_client, _modules_of(error)))
 
 
-def comes_from_client(error: BaseException) -> bool:
-    """Return whether a client library raised an exception, or one that led to it."""
+def comes_from_client(error: BaseException, ignored: tuple[type[Exception], ...] = ()) -> bool:
+    """Return whether a client library raised an exception, or one that led to it.
+
+    Exceptions of the `ignored` types do not count, and neither do their causes.
+    """
     return any(
         any(map(_is_client, [type(each).__module__, *_modules_of(each)[-1:]]))
-        for each in _chain(error)
+        for each in _chain(error, ignored)
         if not isinstance(each, AssertionError)  # from the test kit, which is in a client package
     )
 
 
-def _chain(error: BaseException) -> Iterator[BaseException]:
+def _chain(error: BaseException, ignored: tuple[type[Exception], ...]) -> Iterator[BaseException]:
     seen: set[int] = set()
     waiting = [error]
     while waiting:
-        if id(each := waiting.pop()) not in seen:
+        if id(each := waiting.pop()) not in seen and not isinstance(each, ignored):
             seen.add(id(each))
             yield each
             waiting += filter(None, [each.__cause__ or each.__context__])

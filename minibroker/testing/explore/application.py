@@ -174,6 +174,12 @@ class Application:
                 counts[self.places.find(queue)] += count
         return counts
 
+    def parked(self) -> Counter[str]:
+        """Return the number of deliveries that consumers hold on purpose, by place."""
+        held = (entry for vhost in self.vhosts() for entry in vhost.unacked_entries())
+        parked = filter(self.broker._activity.is_parked, held)
+        return Counter(self.places.find(each.queue) for each in parked)
+
     # -- restarts
 
     def restart(self, published: Container[Message], is_clean: bool) -> RestartLosses:

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -53,7 +54,13 @@ class Baseline:
         same = [each for each in self.entries if each.cause == finding.cause]
         named = (each for each in same if not each.subject.startswith(GENERATED_NAME))
         renamed = (it for it in named if finding.test in it.tests and it.subject not in places)
-        return next((it for it in same if it.subject == finding.subject), next(renamed, None))
+        former = (
+            each
+            for each in self.entries
+            if (each.cause, each.tests.get(finding.test)) == (finding.former_cause, finding.case)
+        )
+        exact = (each for each in same if each.subject == finding.subject)
+        return next(chain(exact, renamed, former), None)
 
     def fixed(self, records: Mapping[str, Mapping[str, Any]]) -> list[Accepted]:
         """Return the entries that no test shows any more. `records` are the results, by test."""

@@ -1,4 +1,4 @@
-"""Explains why a test failed with a fault. Each check requires evidence from that rerun."""
+"""Names the likely causes of a failed rerun. No check can change the result of `verdict`."""
 
 from __future__ import annotations
 
@@ -7,32 +7,18 @@ from collections.abc import Callable, Iterator
 from ...model.message import Message
 from ..formatting import pluralize, truncated_repr
 from ..processes.group import describe_exit
+from ..processes.supervised import ApplicationProcess
 from .application import Lost
-from .ending import looping_message
-from .evidence import EARLY_ACK, CallerError, Cause, Evidence, Verdict, name_of
+from .evidence import EARLY_ACK, Cause, Evidence, name_of
 from .failures import CRASH_CHILDREN
+from .returning import Missing
 
 REORDERED = (
     "The fault has also changed the order of the messages for {!r}: if that is acceptable, do not "
     "assert their order"
 )
-NO_RECONNECT, RECONNECT_LOOP, STALLED = "no reconnect", "reconnect loop", "stalled consumer"
-NOT_IDEMPOTENT = "not idempotent"
-
-DID_NOT_WAIT = (
-    "the test failed before the application had recovered, so it may not wait long enough"
-)
-DELAYED = (
-    "the test failed while the application was delaying a message after the fault, so it may not "
-    "advance the clock far enough"
-)
-NOT_RESTARTABLE = "the consumer's function cannot be called a second time"
-NOT_SUPERVISED = "the consumer exited, and only one that the test kit runs can be started again"
-REQUEUED = "a message was requeued correctly, which the test does not expect"
-
-
-def _undecided(reason: str) -> Cause:
-    return Cause("", "", reason, verdict=Verdict.UNDECIDED)
+NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
+CALLER_ERROR = "error in the caller"
 
 
 def _supervised(evidence: Evidence) -> str:
@@ -51,16 +37,30 @@ def _counting(evidence: Evidence) -> str:
 # -- consumers that do not recover
 
 
-def _exited(evidence: Evidence) -> Cause | None:
+def _absences(evidence: Evidence) -> Iterator[Cause]:
+    """Yield a cause for each process and each connection that did not recover."""
+    end, origin_of = evidence.trial.end, evidence.application.origin_of
+    absent = {origin_of(it.channel.connection).process: it.queue for it, _ in end.missing}
+    crashed = filter(None, absent) if evidence.point.failure.is_crash else ()
+    exited = dict.fromkeys([*end.exited, *crashed])
+    for process in exited:
+        queue = absent.get(process)
+        yield _exited(evidence, process, evidence.trial.places.of_queue(queue) if queue else "")
+    seen: set[object] = set(exited)
+    for each in end.missing:
+        client = evidence.application.consumer_of(each.consumer.channel.connection)
+        if client not in seen:
+            seen.add(client)
+            yield _no_reconnect(evidence, each)
+
+
+def _absence(evidence: Evidence) -> Cause | None:
+    return next(_absences(evidence), None)
+
+
+def _exited(evidence: Evidence, process: ApplicationProcess, place: str) -> Cause:
     """Report a process that has exited, or that does not consume again after a crash."""
-    trial, failure = evidence.trial, evidence.point.failure
-    absent = {
-        evidence.application.origin_of(each.channel.connection).process: each.queue
-        for each, _ in trial.end.missing
-    }
-    process = next(filter(None, [*trial.end.exited, *(absent if failure.is_crash else ())]), None)
-    if process is None:
-        return None
+    failure, site = evidence.point.failure, process._origin.site
     status = process._exit_status
     result = "stopped consuming" if status is None else describe_exit(status)
     supervised = _supervised(evidence)
@@ -73,20 +73,15 @@ def _exited(evidence: Evidence) -> Cause | None:
     elif failure.disconnects:
         name = NO_RECONNECT
         advice = f"catch a lost connection, also while connecting, and connect again. {supervised}"
-    place = trial.places.of_queue(absent[process]) if process in absent else evidence.place
-    return Cause(name, place, f"{process} {result}: {advice}", site=process._origin.site)
+    # A publisher that exits is one finding, whichever of its queues had the fault.
+    earlier = (it.subject for it in evidence.known if (it.name, it.site) == (name, site))
+    place = place or next(earlier, evidence.place)
+    return Cause(name, place, f"{process} {result}: {advice}", site=site)
 
 
-def _no_reconnect(evidence: Evidence) -> Cause | None:
-    trial = evidence.trial
-    if not trial.end.missing:
-        return None
-    consumer, error = trial.end.missing[0]
-    if evidence.point.failure.is_crash:
-        return _undecided(NOT_RESTARTABLE)
+def _no_reconnect(evidence: Evidence, missing: Missing) -> Cause:
+    trial, (consumer, error) = evidence.trial, missing
     origin = evidence.application.origin_of(consumer.channel.connection)
-    if trial.options.supervised and origin.owner is None and error is not None:
-        return _undecided(NOT_SUPERVISED)
     subject = f"the consumer of queue {consumer.queue.name!r}"
     if error is not None:
         text = (
@@ -109,17 +104,16 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
 
 
 def _reconnect_loop(evidence: Evidence) -> Cause | None:
-    trial = evidence.trial
-    message = looping_message(trial, 2) if evidence.has_timed_out else looping_message(trial)
-    if message is None or not evidence.extra_backlog[place := trial.traffic.repeated[message]]:
+    if (message := evidence.looping) is None:
         return None
-    times = pluralize(trial.traffic.repeats[message], "time")
+    traffic = evidence.trial.traffic
+    place, times = traffic.repeated[message], pluralize(traffic.repeats[message], "time")
     text = (
         f"the consumer lost its channel {times} while it had {name_of(message)}, and never "
         "finished that message: check the handler's exceptions, such as one for a duplicate or "
         "for a channel of the old connection"
     )
-    return evidence.of_consumer(RECONNECT_LOOP, place, text, message)
+    return evidence.of_consumer("reconnect loop", place, text, message)
 
 
 def _stalled(evidence: Evidence) -> Cause | None:
@@ -135,7 +129,7 @@ def _stalled(evidence: Evidence) -> Cause | None:
                 f"{pluralize(count, 'message')} since the fault"
                 f"{', and keeps requeuing' * is_requeued}: check that {advice}"
             )
-            return evidence.of_consumer(STALLED, place, text)
+            return evidence.of_consumer("stalled consumer", place, text)
     return None
 
 
@@ -164,7 +158,11 @@ def _stale_tag(evidence: Evidence) -> Cause | None:
 # -- errors that reach the caller
 
 
-def _not_silent(evidence: Evidence, reason: str) -> Cause:
+def explain_caller_error(evidence: Evidence) -> Cause:
+    """Describe a failure that the application has reported to its caller."""
+    reason = "the test noticed the failed publish itself, and not a missing message"
+    if evidence.caller_error is not None:
+        reason = f"the application raised {type(evidence.raised).__name__} to its caller"
     is_publish = evidence.point.failure.kind == "publish"
     advice = "publish again" if is_publish else "reconnect and try again"
     text = f"{reason}, so this is not a silent loss: check that callers handle it, or {advice}"
@@ -172,19 +170,7 @@ def _not_silent(evidence: Evidence, reason: str) -> Cause:
     lost = set(map(application.origin_of, trial.returning.dropped if trial.returning else ()))
     if any(each.process for each in lost - trial.reconnected):
         text += ". The application has not connected again: check that it does for its next publish"
-    verdict = Verdict.NOTE if evidence.trial.options.allow_publish_errors else Verdict.PROBLEM
-    return Cause("error in the caller", evidence.place, text, verdict=verdict)
-
-
-def _caller_error(evidence: Evidence) -> Cause | None:
-    reason = f"the application raised {type(evidence.raised).__name__} to its caller"
-    return None if evidence.caller_error is None else _not_silent(evidence, reason)
-
-
-def _reported_to_caller(evidence: Evidence) -> Cause | None:
-    """Report an error that is due to the fault itself, and not to a message that it has lost."""
-    is_direct = evidence.caller_error is CallerError.CONNECTION or evidence.event.is_rpc
-    return _caller_error(evidence) if is_direct else None
+    return Cause(CALLER_ERROR, evidence.place, text)
 
 
 # -- lost messages
@@ -199,20 +185,18 @@ def _transient(lost: Lost, effect: str) -> Cause:
 
 
 def _not_found(evidence: Evidence) -> Cause | None:
-    for lost in evidence.trial.losses.topology:
-        if evidence.has_new_error(f"no {lost.kind} '{lost.name}'"):
-            return _transient(lost, "and a client then received 404 NOT_FOUND for it")
-    return None
+    if (lost := evidence.missing_topology) is None:
+        return None
+    return _transient(lost, "and a client then received 404 NOT_FOUND for it")
 
 
 def _restart_losses(evidence: Evidence) -> Iterator[Cause]:
     trial = evidence.trial
     for lost in trial.losses.topology:
-        missed = [it for it in trial.traffic.missed if it[lost.kind == "queue"] == lost.place]
         if lost.had_messages:
             yield _transient(lost, "and neither did its messages")
-        elif missed:
-            yield _transient(lost, f"so a later message did not reach queue {missed[0][1]!r}")
+        elif missed := evidence.missed_queues(lost):
+            yield _transient(lost, f"so a later message did not reach queue {missed[0]!r}")
     for message, place in trial.losses.messages.items():
         how = "publish it with delivery_mode=2, which many clients call persistent"
         text = f"{name_of(message)} was lost in the restart: {how}"
@@ -222,9 +206,7 @@ def _restart_losses(evidence: Evidence) -> Iterator[Cause]:
 
 def _needed_restart_loss(evidence: Evidence) -> Cause | None:
     """Report the loss of a message that a client or the test reads in the reference run."""
-    usual, missed = evidence.reference, evidence.trial.traffic.missed
-    needed = {*+usual.traffic.sent, *usual.end.inspected}
-    needed |= {exchange for exchange, queue in missed if queue in needed}
+    needed = evidence.needed_places
     return next((each for each in _restart_losses(evidence) if each.subject in needed), None)
 
 
@@ -233,10 +215,9 @@ def _any_restart_loss(evidence: Evidence) -> Cause | None:
 
 
 def _no_confirms(evidence: Evidence) -> Cause | None:
-    event = evidence.event
-    if not evidence.is_unpublished or event.has_confirms or event.in_transaction:
+    if not evidence.is_lost_without_confirms:
         return None
-    if event.is_rpc and (evidence.caller_error is not None or evidence.has_timed_out):
+    if evidence.event.is_rpc and (evidence.caller_error is not None or evidence.has_timed_out):
         return None
     how = "enable publisher confirms, and publish again unless the broker confirms"
     if evidence.is_celery_task:
@@ -246,12 +227,8 @@ def _no_confirms(evidence: Evidence) -> Cause | None:
 
 
 def _rejected(evidence: Evidence) -> Cause | None:
-    rejected = evidence.trial.end.rejected
-    if len(rejected) <= len(evidence.reference.end.rejected):
+    if (death := evidence.rejected) is None:
         return None
-    death = rejected[-1]
-    if death.message in evidence.trial.traffic.repeated:
-        return None  # the handler has failed on the duplicate, not because of the broker
     text = (
         f"{name_of(death.message)} was rejected after the fault, and was "
         f"{'dead-lettered' if death.to else 'dropped'}: requeue a message if its handler fails "
@@ -262,31 +239,20 @@ def _rejected(evidence: Evidence) -> Cause | None:
 
 
 def _temporary_queue(evidence: Evidence) -> Cause | None:
-    trial, traffic = evidence.trial, evidence.trial.traffic
-    for queue in trial.temporary_queues:
-        place = trial.places.of_queue(queue)
-        is_withheld = evidence.event.kind == "delivery" and evidence.place == place
-        unsent = traffic.entered[place] - traffic.sent[place] - trial.end.backlog[place]
-        unsent -= evidence.is_unpublished and evidence.place == place
-        # The messages that the client held cannot be redelivered.
-        unsent += any(
-            it == place for m, it in trial.inputs.items() if m is not trial.target_message
+    if (queue := evidence.lost_temporary_queue) is None:
+        return None
+    text = (
+        f"queue {queue.name!r} is exclusive or auto-delete, so it was deleted with its "
+        "connection, and a message for it was lost: use a durable queue, or list it in "
+        "exclude_queues if it may lose messages"
+    )
+    if evidence.application.is_for_replies(queue):
+        text = (
+            f"the reply queue {queue.name!r} was deleted with its connection, and the call "
+            "received neither its reply nor an error: fail or repeat the pending calls "
+            "when the connection is lost"
         )
-        has_lost = is_withheld or unsent > 0 or any(it[1] == place for it in traffic.missed)
-        if has_lost and queue.deleted and not trial.options.excludes_queue(queue.name):
-            text = (
-                f"queue {queue.name!r} is exclusive or auto-delete, so it was deleted with its "
-                "connection, and a message for it was lost: use a durable queue, or list it in "
-                "exclude_queues if it may lose messages"
-            )
-            if evidence.application.is_for_replies(queue):
-                text = (
-                    f"the reply queue {queue.name!r} was deleted with its connection, and the call "
-                    "received neither its reply nor an error: fail or repeat the pending calls "
-                    "when the connection is lost"
-                )
-            return evidence.of_consumer("temporary queue", place, text)
-    return None
+    return evidence.of_consumer("temporary queue", evidence.trial.places.of_queue(queue), text)
 
 
 def _auto_ack(evidence: Evidence) -> Cause | None:
@@ -313,8 +279,7 @@ def _ack_before(evidence: Evidence, name: str, place: str) -> Cause:
 
 
 def _discarded_work(evidence: Evidence) -> Cause | None:
-    handoffs = evidence.trial.handoffs
-    if handoffs is None or not handoffs.discarded or not evidence.is_due_to_early_ack():
+    if not evidence.has_discarded_work():
         return None
     return _ack_before(evidence, evidence.name, evidence.place)
 
@@ -328,10 +293,7 @@ def _early_ack(evidence: Evidence) -> Cause | None:
 
 
 def _lost_with_child(evidence: Evidence) -> Cause | None:
-    trial = evidence.trial
-    if evidence.fault != CRASH_CHILDREN or trial.has_extra_deliveries():
-        return None
-    if evidence.extra_backlog[evidence.place]:
+    if not evidence.is_lost_with_child or evidence.is_due_to_early_ack():
         return None
     how = "requeue or retry a job whose process has died"
     if evidence.is_celery_task:
@@ -350,19 +312,9 @@ def _interrupted_job(evidence: Evidence) -> Cause | None:
     return evidence.of_consumer(NOT_IDEMPOTENT, evidence.place, text)
 
 
-def _reported_lost_confirm(evidence: Evidence) -> Cause | None:
-    if evidence.fault != "lose-confirm" or not evidence.is_command or evidence.trial.inputs:
-        return None
-    return _not_silent(evidence, "the test failed although the message was stored")
-
-
 def _ignored_nack(evidence: Evidence) -> Cause | None:
     if not evidence.is_unpublished or evidence.retried:
         return None
-    if evidence.is_reported_in_result():
-        return _not_silent(
-            evidence, "the test noticed the failed publish before the missing message"
-        )
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
         "and retry after a nack or a lost connection, or report the failure to the caller"
@@ -386,13 +338,12 @@ def _redelivered_flag(evidence: Evidence) -> Cause | None:
     trial = evidence.trial
     if not trial.has_withheld_message or evidence.duplicates:
         return None
-    if "redelivered" in str(evidence.raised):  # the test asserts the flag
-        return _undecided(REQUEUED)
     if not evidence.passes_without_flag():
         return None
     text = (
         f"{evidence.name} arrived with the redelivered flag, although no handler had seen it, and "
-        "the test passes without that flag: do not take it as proof of a duplicate"
+        "the test passes without that flag: do not take it as proof of a duplicate, and do not "
+        "assert it in the test"
     )
     return evidence.of_consumer("skipped redelivery", evidence.place, text)
 
@@ -437,27 +388,31 @@ def _duplicate_publish(evidence: Evidence) -> Cause | None:
     return Cause("published twice", evidence.place, text)
 
 
-# -- failures that prove nothing, or that the broker cannot explain
-
-
-def _too_early(evidence: Evidence) -> Cause | None:
-    end = evidence.trial.end
-    if end.was_behind and not evidence.has_timed_out:
-        return _undecided(DID_NOT_WAIT)
-    is_delayed = end.has_delayed_message and not evidence.reference.end.has_delayed_message
-    return _undecided(DELAYED) if is_delayed else None
+# -- other failures
 
 
 def _left_in_queue(evidence: Evidence) -> Cause | None:
     """Detect a message that is back in its queue after the test has stopped the consumer."""
-    consumed = evidence.reference.traffic.consumer_sites.keys()
-    is_left = not evidence.has_timed_out and evidence.extra_backlog.keys() & consumed
-    return _undecided(REQUEUED) if is_left else None
+    left = evidence.extra_backlog.keys() & evidence.reference.traffic.consumer_sites.keys()
+    if evidence.has_timed_out or not left:
+        return None
+    text = (
+        "a message was still in its queue when the test ended: reconnect after a lost connection, "
+        "and let the test keep the consumer running until the queue is empty"
+    )
+    return evidence.of_consumer("left in queue", min(left), text)
 
 
 def _own_requeue(evidence: Evidence) -> Cause | None:
     requeued, usual = evidence.trial.traffic.requeued, evidence.reference.traffic.requeued
-    return _undecided(REQUEUED) if len(requeued) > len(usual) else None
+    if len(requeued) <= len(usual):
+        return None
+    message, place = next(reversed(requeued.items()))
+    text = (
+        f"{name_of(message)} was requeued correctly, so its handler ran twice: make the handler "
+        f"idempotent{_counting(evidence)}"
+    )
+    return evidence.of_consumer(NOT_IDEMPOTENT, place, text, message)
 
 
 def _unanswered_call(evidence: Evidence) -> Cause | None:
@@ -478,11 +433,9 @@ def _hang(evidence: Evidence) -> Cause | None:
 
 CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _not_found,
-    _exited,
-    _no_reconnect,
+    _absence,
     _reconnect_loop,
     _no_confirms,
-    _reported_to_caller,
     _needed_restart_loss,
     _unanswered_call,
     _temporary_queue,
@@ -490,8 +443,6 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _rejected,
     _auto_ack,
     _discarded_work,
-    _caller_error,
-    _too_early,  # the checks above do not depend on how long the test has waited
     _leaked_consumer,
     _stale_tag,
     _stalled,
@@ -507,17 +458,29 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _own_requeue,
     _redelivered_flag,
     _any_restart_loss,
-    _reported_lost_confirm,
 )
 """The checks for each cause. An earlier cause often produces the symptoms of later ones."""
 
 
-def diagnose(evidence: Evidence) -> Cause:
-    """Return the most likely cause of a failed run."""
+def diagnose(evidence: Evidence) -> list[Cause]:
+    """Return the most likely cause of a problem, followed by the others that the run has shown."""
     text = "the test failed, although no message was lost or repeated at the broker"
     causes = filter(None, (check(evidence) for check in CHECKS))
-    cause = next(causes, Cause("unknown cause", evidence.place, text, verdict=Verdict.NOTE))
-    for place in evidence.trial.publishes.reordered(evidence.reference.publishes):
-        if cause.verdict is not Verdict.UNDECIDED and isinstance(evidence.raised, AssertionError):
-            return cause._replace(text=f"{cause.text}. {REORDERED.format(place)}")
-    return cause
+    first = next(causes, Cause("unknown cause", evidence.place, text))
+    reordered = evidence.trial.publishes.reordered(evidence.reference.publishes)
+    if reordered and isinstance(evidence.raised, AssertionError):
+        first = first._replace(text=f"{first.text}. {REORDERED.format(reordered[0])}")
+    distinct: dict[tuple[str, str], Cause] = {}
+    for each in [first, *_independent_causes(evidence)]:
+        distinct.setdefault((each.name, each.subject), each)
+    return list(distinct.values())
+
+
+def _independent_causes(evidence: Evidence) -> Iterator[Cause]:
+    """Yield the causes that the broker has observed directly, and that no other cause explains."""
+    if evidence.missing_topology is None:
+        yield from _absences(evidence)
+    if not evidence.event.is_rpc:  # otherwise the caller may notice the loss
+        needed = evidence.needed_places
+        losses = [_no_confirms(evidence), _auto_ack(evidence), *_restart_losses(evidence)]
+        yield from (each for each in losses if each and each.subject in needed)

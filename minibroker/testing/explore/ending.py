@@ -29,8 +29,7 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         needs_time: Whether to wait for the consumers' backlog, to see if the test was too quick.
         pause: Sleeps, and lets the test's event loop run in the meantime.
     """
-    was_behind = _is_behind(trial)
-    trial.end.was_unfinished = was_behind and _has_redelivery_left(trial)
+    _record_remaining_work(trial)
     for broker in [each for each in trial.applications if not each.closed]:
         pause(0)
         broker.settler.catch_up()
@@ -52,15 +51,18 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         trial.is_finishing = False
     with application.broker._model.lock:
         _record_state(trial, application)
-        trial.end.was_behind = was_behind and not _is_working(trial)
 
 
-def _is_behind(trial: Trial) -> bool:
-    if trial.returning is None or trial.application is None:
-        return False
-    broker = trial.application.broker
-    with broker._model.lock:
-        return trial.returning.is_any_away() or broker.settler.is_recovering() or _is_working(trial)
+def _record_remaining_work(trial: Trial) -> None:
+    if trial.returning is None or trial.application is None or trial.reference is None:
+        return
+    end = trial.end
+    with trial.application.broker._model.lock:
+        end.had_backlog = not _extra_backlog(trial).isdisjoint(
+            trial.reference.traffic.consumer_sites
+        )
+        end.was_unfinished = end.had_backlog and trial.returning.is_any_away()
+        end.was_unpublished = trial.is_unpublished()
 
 
 def _may_exit(trial: Trial) -> bool:
@@ -85,14 +87,6 @@ def _extra_backlog(trial: Trial) -> set[str]:
     if trial.application is None or trial.reference is None:
         return set()
     return set(trial.application.backlog() - trial.reference.end.backlog)
-
-
-def _has_redelivery_left(trial: Trial) -> bool:
-    assert trial.application is not None
-    assert trial.returning is not None
-    with trial.application.broker._model.lock:
-        is_left = not _extra_backlog(trial).isdisjoint(trial.traffic.consumer_sites)
-        return is_left and trial.returning.is_any_away()
 
 
 def _is_working(trial: Trial) -> bool:
@@ -120,6 +114,7 @@ def _is_for_retries(queue: BaseQueue | None) -> bool:
 def _record_state(trial: Trial, application: Application) -> None:
     end, inspected = trial.end, application.broker.recorder.inspected
     end.consumer_counts, end.backlog = application.consumer_counts(), application.backlog()
+    end.parked = application.parked()
     end.inspected = {trial.places.of_key(name) for _, name in inspected}
     end.outputs = {it: it.output(OUTPUT_LINES, start) for it, start in trial.output_sizes.items()}
     end.exit_statuses = [each._exit_status for each in application.processes()]

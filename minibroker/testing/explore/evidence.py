@@ -1,4 +1,4 @@
-"""The result of a run, and the facts about a failed run from which `diagnosis` draws its cause."""
+"""The result of a run, and the facts about a failed run for `verdict` and `diagnosis`."""
 
 from __future__ import annotations
 
@@ -11,26 +11,20 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from ...model.message import Message
+from ...model.queues import BaseQueue
 from ..formatting import truncated_repr
 from ..libraries import Role, role_of
 from ..waiting.settling import NotSettled
-from ..watching.messages import MessageView
-from .application import Application
-from .failures import CRASH_IN_JOB, Event, Point
+from ..watching.messages import DeadMessage, MessageView
+from .application import Application, Lost
+from .ending import looping_message
+from .failures import CRASH_CHILDREN, CRASH_IN_JOB, Event, Point
+from .returning import Missing
 from .traffic import Input
 from .trial import Trial, Variant
+from .verdict import Facts
 
 EARLY_ACK = "ack before the work"
-
-
-class Verdict(Enum):
-    """The meaning of a failed run."""
-
-    PROBLEM = auto()
-    NOTE = auto()
-    """The failure is reported, but the application may be correct."""
-    UNDECIDED = auto()
-    """The failure proves nothing, so the point counts as skipped."""
 
 
 class CallerError(Enum):
@@ -52,7 +46,6 @@ class Cause(NamedTuple):
     """The message whose history shows the bug, if it is not that of the fault."""
     site: str = ""
     """The function that has opened the connection concerned, if it is not that of the fault."""
-    verdict: Verdict = Verdict.PROBLEM
 
 
 @dataclass(slots=True)
@@ -103,12 +96,12 @@ class Evidence:
 
     Args:
         run: The run.
-        known: The names of the causes that earlier runs of the test have shown.
+        known: The causes that earlier runs of the test have shown.
         rerun: Repeats the run with a variant of its failure.
     """
 
     def __init__(
-        self, run: Run, known: Collection[str], rerun: Callable[[Variant | None], Run]
+        self, run: Run, known: Collection[Cause], rerun: Callable[[Variant | None], Run]
     ) -> None:
         trial = self.trial = run.trial
         assert trial.reference is not None
@@ -123,14 +116,147 @@ class Evidence:
         self.name = name_of(trial.target_message)
         self.raised, self.caller_error = run.raised, run.caller_error
         self.has_timed_out, self.is_command = run.has_timed_out, run.is_command
-        self._known, self._rerun, self._output = known, rerun, run.output
+        self.known, self._rerun, self._output = known, rerun, run.output
         self.extra_backlog: Counter[str] = trial.end.backlog - self.reference.end.backlog
+        self.is_unpublished = trial.is_unpublished()
+
+    # -- the facts for the verdict
+
+    def facts(self) -> Facts:
+        """Return the observations that decide whether the failure is a problem."""
+        end, failure = self.trial.end, self.point.failure
+        is_only_missing = bool(end.missing) and not (end.exited or self.missing_topology)
+        has_published_late = end.was_unpublished and not self.is_unpublished
+        has_caught_up = self._consumed.isdisjoint(self.extra_backlog)
+        return Facts(
+            cannot_restart=is_only_missing and all(map(self._cannot_restart, end.missing)),
+            is_down=any([end.missing, end.exited, self.missing_topology, self.looping]),
+            has_timed_out=self.has_timed_out,
+            has_silent_loss=self._has_silent_loss(),
+            has_rpc_error=self.event.is_rpc and self.caller_error is not None,
+            has_connection_error=(
+                self.caller_error is CallerError.CONNECTION and not failure.is_crash
+            ),
+            finished_after_test=(end.had_backlog or has_published_late) and has_caught_up,
+            awaits_timer=self._awaits_timer(),
+            noticed_failed_publish=self._noticed_failed_publish,
+        )
 
     @property
-    def is_unpublished(self) -> bool:
-        """Whether the fault discarded a publish, and the application did not repeat it."""
-        stored, expected = self.trial.publishes.counts(), self.reference.publishes.counts()
-        return self.fault in {"lose-publish", "nack"} and stored[self.place] < expected[self.place]
+    def _consumed(self) -> set[str]:
+        return set(self.reference.traffic.consumer_sites)
+
+    def _cannot_restart(self, missing: Missing) -> bool:
+        origin = self.application.origin_of(missing.consumer.channel.connection)
+        if self.point.failure.is_crash:
+            return origin.process is None
+        has_exited = missing.error is not None
+        return self.trial.options.supervised and has_exited and origin.supervised is None
+
+    def _awaits_timer(self) -> bool:
+        """Return whether a message is delayed, and no other is waiting for a consumer."""
+        end, usual = self.trial.end, self.reference.end
+        has_timer = end.has_delayed_message and not usual.has_delayed_message
+        parked = end.parked - usual.parked
+        return bool(has_timer or parked) and self._consumed.isdisjoint(self.extra_backlog - parked)
+
+    def _noticed_failed_publish(self) -> bool:
+        """Return whether a publisher reported a missing confirm in its result, as with HTTP 503."""
+        is_unconfirmed = self.is_unpublished or self.fault == "lose-confirm"
+        is_repeated = self.duplicates or self.trial.publishes.duplicates
+        if not is_unconfirmed or is_repeated or self.trial.inputs:
+            return False
+        silent = self._rerun(Variant.SILENT_LOSS)
+        if silent.trial.target is None:
+            return False
+        if not self.is_command:
+            return _lines_of(silent.raised) != _lines_of(self.raised)
+        # The lines that differ between two runs with the same fault, such as times, are noise.
+        stable = _output_lines(self._output) & _output_lines(self._rerun(None).output)
+        return not silent.failed or not stable <= _output_lines(silent.output)
+
+    @property
+    def missing_topology(self) -> Lost | None:
+        """A queue or an exchange that a client did not find after the restart."""
+        lost = self.trial.losses.topology
+        return next((it for it in lost if self.has_new_error(f"no {it.kind} '{it.name}'")), None)
+
+    @property
+    def looping(self) -> Message | None:
+        """An unfinished message at which a consumer has lost its channel again and again."""
+        trial = self.trial
+        message = looping_message(trial, 2) if self.has_timed_out else looping_message(trial)
+        return message if message and self.extra_backlog[trial.traffic.repeated[message]] else None
+
+    # -- lost messages
+
+    def _has_silent_loss(self) -> bool:
+        losses = self.trial.losses
+        lost = [it.place for it in losses.topology if it.had_messages or self.missed_queues(it)]
+        return bool(
+            self.needed_places.intersection([*lost, *losses.messages.values()])
+            or self.is_lost_without_confirms
+            or self.event.auto_ack
+            or (self.settled_input is not None and self.settled_input.auto_ack)
+            or self.rejected
+            or self.lost_temporary_queue
+            or self.is_lost_with_child
+            or self.has_discarded_work()
+        )
+
+    @property
+    def needed_places(self) -> set[str]:
+        """The places whose messages a client or the test reads in the reference run."""
+        read = {*+self.reference.traffic.sent, *self.reference.end.inspected}
+        return read | {exchange for exchange, queue in self.trial.traffic.missed if queue in read}
+
+    def missed_queues(self, lost: Lost) -> list[str]:
+        """Return the queues that a message did not reach, because of a lost queue or exchange."""
+        return [it[1] for it in self.trial.traffic.missed if it[lost.kind == "queue"] == lost.place]
+
+    @property
+    def is_lost_without_confirms(self) -> bool:
+        """Whether the fault discarded a publish whose publisher had no way to notice that."""
+        return self.is_unpublished and not (self.event.has_confirms or self.event.in_transaction)
+
+    @property
+    def rejected(self) -> DeadMessage | None:
+        """A message that a consumer rejected because of the fault, and not as a duplicate."""
+        rejected = self.trial.end.rejected
+        if len(rejected) <= len(self.reference.end.rejected):
+            return None
+        return None if rejected[-1].message in self.trial.traffic.repeated else rejected[-1]
+
+    @property
+    def lost_temporary_queue(self) -> BaseQueue | None:
+        """An exclusive or auto-delete queue whose deletion has lost a message."""
+        trial, traffic = self.trial, self.trial.traffic
+        for queue in trial.temporary_queues:
+            place = trial.places.of_queue(queue)
+            is_withheld = self.event.kind == "delivery" and self.place == place
+            unsent = traffic.entered[place] - traffic.sent[place] - trial.end.backlog[place]
+            unsent -= self.is_unpublished and self.place == place
+            # The messages that the client held cannot be redelivered.
+            unsent += any(
+                it == place for m, it in trial.inputs.items() if m is not trial.target_message
+            )
+            has_lost = is_withheld or unsent > 0 or any(it[1] == place for it in traffic.missed)
+            if has_lost and queue.deleted and not trial.options.excludes_queue(queue.name):
+                return queue
+        return None
+
+    @property
+    def is_lost_with_child(self) -> bool:
+        """Whether a job was settled although its child process had been killed."""
+        is_kept = self.trial.has_extra_deliveries() or self.extra_backlog[self.place]
+        return self.fault == CRASH_CHILDREN and not is_kept
+
+    def has_discarded_work(self) -> bool:
+        """Return whether a crash ended the thread or task of a message that was already acked."""
+        handoffs = self.trial.handoffs
+        return bool(handoffs and handoffs.discarded) and self.is_due_to_early_ack()
+
+    # -- further evidence for the diagnosis
 
     @property
     def retried(self) -> dict[Message, str]:
@@ -166,24 +292,13 @@ class Evidence:
         again = self._rerun(Variant.WITHOUT_FLAG)
         return again.trial.target is not None and not again.failed
 
-    def is_reported_in_result(self) -> bool:
-        """Return whether the test fails elsewhere, or not at all, if the loss is silent."""
-        if self.is_command and not (self.has_timed_out or self.trial.inputs):
-            # The lines that differ between two runs with the same fault, such as times, are noise.
-            runs = self._rerun(None), self._rerun(Variant.SILENT_LOSS)
-            repeated, silent = (_output_lines(each.output) for each in runs)
-            return not runs[1].failed or not _output_lines(self._output) & repeated <= silent
-        if self.has_timed_out or self.raised is None:
-            return False
-        again = self._rerun(Variant.SILENT_LOSS)
-        return again.trial.target is not None and _lines_of(again.raised) != _lines_of(self.raised)
-
     def is_due_to_early_ack(self) -> bool:
         """Return whether a crash fails the test because of an ack that had taken effect."""
-        if self.fault == CRASH_IN_JOB:
+        is_known = any((it.name, it.subject) == (EARLY_ACK, self.place) for it in self.known)
+        if self.fault == CRASH_IN_JOB or (self.fault == CRASH_CHILDREN and is_known):
             return not self.trial.has_extra_deliveries()
         if self.fault == "crash-before-ack":  # an earlier message may have lost its work
-            return self.point.number > 1 and EARLY_ACK in self._known
+            return self.point.number > 1 and is_known
         if self.fault != "crash-after-ack":
             return False
         # A crash also repeats the other messages that the consumer was working on.

@@ -10,11 +10,12 @@ from math import inf
 
 from ...common.real_time import monotonic
 from ..processes.group import CAN_FIND_CHILDREN
-from .diagnosis import NO_RECONNECT, RECONNECT_LOOP, STALLED, diagnose
-from .evidence import EARLY_ACK, Cause, Evidence, Run, Verdict
+from .diagnosis import diagnose, explain_caller_error
+from .evidence import Cause, Evidence, Run
 from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
 from .findings import Finding, describe
 from .trial import Trial, Variant
+from .verdict import Verdict, decide
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
@@ -37,7 +38,19 @@ MISSED_JOB = (
 )
 SURVIVED_CRASH = "the crash could not end the work of {}"
 NOT_REACHED = "the event did not occur in the rerun"
-SAME_CAUSE = "a confirmed cause would fail the test in the same way"
+UNDECIDED = {
+    Verdict.TOO_EARLY: (
+        "the test failed before the application had recovered, so it does not wait long enough"
+    ),
+    Verdict.DELAYED: (
+        "the test failed while the application was delaying a message after the fault, so it may "
+        "not advance the clock far enough"
+    ),
+    Verdict.NOT_RESTARTABLE: (
+        "the consumer could not be started again: run it with broker_consumer, as a function that "
+        "can be called a second time"
+    ),
+}
 NOT_REPRODUCED = "the test failed once, but not again"
 BROKEN_BY_FAULT = "an earlier fault has left state behind that fails the test"
 OWN_FAULTS = "it injects faults of its own"
@@ -65,7 +78,7 @@ class Exploration:
     places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     failed_runs: list[Run] = field(default_factory=list)
-    """The run that has shown each finding."""
+    """The runs that have shown the findings."""
     obstacle: str = ""
     """The reason why the test was not explored, if it was not."""
     detail: str = ""
@@ -99,8 +112,9 @@ class Explorer:
         self._result = Exploration()
         self._position = ""
         self._variant_run = cache(self._run)
-        self._omissions: list[tuple[Callable[[Point], bool], str]] = []
-        """The tests for points that are no longer worth a rerun, each with its reason."""
+        self._causes: list[Cause] = []
+        self._is_broken = False
+        """Whether the test now fails without a fault, so that no rerun can show anything."""
 
     def explore(self, only: str | None = None, renews_reference: bool = False) -> Exploration:
         """Rerun the test for the first and the last of similar points, or for the named case.
@@ -119,9 +133,9 @@ class Explorer:
             self._position = f"{number}/{len(groups)} "
             ends = list(dict.fromkeys([group[0], group[-1]]))
             result.open_cases += map(str, ends)
-            while ends and self._explore_point(ends.pop(0)):
-                pass
-            result.skipped[SIMILAR] += max(len(group) - 2, 0) + len(ends)
+            for point in ends:
+                self._explore_point(point)
+            result.skipped[SIMILAR] += len(group) - len(ends)
         result.skipped, result.places = +result.skipped, self._reference.places.labels()
         return result
 
@@ -209,30 +223,19 @@ class Explorer:
         result.reconnect_seconds += 0 if trial.returning is None else trial.returning.watch.waited
         return run
 
-    def _explore_point(self, point: Point) -> bool:
-        """Rerun the test with one failure. Return whether a similar point may show more."""
-        result = self._result
-        if reason := next((why for is_omitted, why in self._omissions if is_omitted(point)), ""):
-            result.skipped[reason] += 1
-            return True
+    def _explore_point(self, point: Point) -> None:
+        """Rerun the test with one failure."""
+        if self._is_broken:
+            self._result.skipped[BROKEN_BY_FAULT] += 1
+            return
         run = self._run(point)
         if run.trial.target is None:
-            if run.failed and self._run(None).failed:
-                self._omissions.append((lambda _: True, BROKEN_BY_FAULT))
-            result.skipped[NOT_REACHED] += 1
-            return True
-        if not run.failed:
-            self._on_pass(point, run.trial)
-            return True
-        cause = self._diagnose(run)
-        reason = cause.text if cause.verdict is Verdict.UNDECIDED else self._record(run, cause)
-        if reason:
-            result.skipped[reason] += 1
-            result.undecided.append((str(point), reason))
+            self._is_broken = run.failed and self._run(None).failed
+            self._result.skipped[NOT_REACHED] += 1
+        elif run.failed:
+            self._on_failure(point, run)
         else:
-            result.explored += 1
-            self._omit_after(point, run, cause)
-        return reason == NOT_REPRODUCED
+            self._on_pass(point, run.trial)
 
     def _on_pass(self, point: Point, trial: Trial) -> None:
         survivors = {} if trial.handoffs is None else trial.handoffs.survivors
@@ -247,46 +250,55 @@ class Explorer:
             if not trial.end.was_unfinished:
                 self._result.open_cases.remove(str(point))
 
-    def _omit_after(self, point: Point, run: Run, cause: Cause) -> None:
-        """Omit the points at which the test would wait out the same timeout again."""
+    def _on_failure(self, point: Point, run: Run) -> None:
+        evidence = self._evidence(run)
+        facts = evidence.facts()
+        verdict = decide(facts)
+        if verdict in {Verdict.DELAYED, Verdict.NOT_RESTARTABLE}:
+            self._skip_failed(point, UNDECIDED[verdict])
+            return
+        causes = diagnose(evidence) if verdict is Verdict.PROBLEM else []
+        if verdict is Verdict.REPORTED:
+            causes.append(explain_caller_error(evidence))
+        is_note = verdict is Verdict.REPORTED and self._options.allow_publish_errors
+        findings = [describe(run, each, is_note) for each in causes]  # a rerun clears the history
+        if not (self._is_certain(evidence, findings) or self._recurs(point, verdict)):
+            self._skip_failed(point, NOT_REPRODUCED)
+        elif verdict is Verdict.TOO_EARLY:
+            self._skip_failed(point, UNDECIDED[verdict])
+        else:
+            self._result.explored += 1
+            self._causes += causes
+            for each in findings:
+                self._record(run, each)
 
-        def is_omitted(other: Point) -> bool:
-            failure = other.failure
-            if cause.name == RECONNECT_LOOP:
-                return failure.name != "crash-after-ack"
-            if cause.name == EARLY_ACK and failure.interrupts_job:  # the job starts after the ack
-                return other.place == point.place
-            if cause.name == NO_RECONNECT:
-                return failure.is_restart if point.failure.is_restart else failure.disconnects
-            is_similar = (failure.kind, other.place) == (point.failure.kind, point.place)
-            return is_similar and (run.has_timed_out or cause.name == STALLED)
+    def _evidence(self, run: Run) -> Evidence:
+        return Evidence(run, self._causes, partial(self._variant_run, run.trial.point))
 
-        self._omissions.append((is_omitted, SAME_CAUSE))
+    def _is_certain(self, evidence: Evidence, findings: list[Finding]) -> bool:
+        """Return whether a failure is not a matter of chance, so that it need not be reproduced."""
+        end = evidence.trial.end
+        if end.exited or any(each.error for each in end.missing) or evidence.looping:
+            return True
+        return bool(findings) and any(map(findings[0].has_same_cause, self._confirmed))
 
-    def _diagnose(self, run: Run) -> Cause:
-        known = {each.cause for each in self._result.findings}
-        return diagnose(Evidence(run, known, partial(self._variant_run, run.trial.point)))
+    def _recurs(self, point: Point, verdict: Verdict) -> bool:
+        runs = (self._run(point) for _ in range(CONFIRMATIONS))
+        failed = (each for each in runs if each.failed and each.trial.target is not None)
+        verdicts = (decide(self._evidence(each).facts()) for each in failed)
+        return any(each in {verdict, Verdict.PROBLEM, Verdict.TOO_EARLY} for each in verdicts)
 
-    def _record(self, run: Run, cause: Cause) -> str:
-        """Add a finding if it is known or can be reproduced. Otherwise return the reason."""
-        result, finding = self._result, describe(run, cause)
+    def _skip_failed(self, point: Point, reason: str) -> None:
+        self._result.skipped[reason] += 1
+        self._result.undecided.append((str(point), reason))
+
+    def _record(self, run: Run, finding: Finding) -> None:
+        result = self._result
         for known in result.findings:
             if (known.cause, known.subject) == (finding.cause, finding.subject):
                 known.other_cases.append(finding.case)
-                return ""
-        # A consumer that has exited, or has failed again and again, is not a matter of chance.
-        end = run.trial.end
-        has_exited = bool(end.exited) or any(each.error for each in end.missing)
-        is_certain = cause.name == RECONNECT_LOOP or has_exited
-        is_known = is_certain or any(map(finding.has_same_cause, self._confirmed))
-        if not (is_known or any(self._recurs(run, cause) for _ in range(CONFIRMATIONS))):
-            return NOT_REPRODUCED
+                return
         self._confirmed.append(finding)
         result.findings.append(finding)
-        result.failed_runs.append(run)
-        return ""
-
-    def _recurs(self, run: Run, cause: Cause) -> bool:
-        again = self._run(run.trial.point)
-        has_failed = again.failed and again.trial.target is not None
-        return has_failed and self._diagnose(again).name == cause.name
+        if not any(each is run for each in result.failed_runs):
+            result.failed_runs.append(run)

@@ -197,7 +197,7 @@ FAILURES = (
         lambda event: event.has_children,
     ),
 )
-"""In the order of exploration. An earlier result can explain a later one, or replace it."""
+"""In the order of exploration. An earlier result can explain a later one."""
 FAILURE_NAMES = tuple(dict.fromkeys(each.name for each in FAILURES))
 
 

@@ -9,7 +9,8 @@ from textwrap import fill, indent
 from ...model.message import Message
 from ...model.naming import describe_exchange, describe_queues
 from ..formatting import pluralize
-from .evidence import Cause, Run, Verdict, name_of
+from .diagnosis import CALLER_ERROR
+from .evidence import Cause, Run, name_of
 from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
@@ -41,6 +42,8 @@ class Finding:
     command: str = ""
     is_accepted: bool = False
     """Whether the baseline file or an `xfail` marker accepts the finding."""
+    former_cause: str = ""
+    """The cause under which a baseline of release 0.4.0 may list this case."""
 
     @property
     def is_problem(self) -> bool:
@@ -53,27 +56,36 @@ class Finding:
         return self.cause == other.cause and (self.subject == other.subject or is_same_code)
 
 
-def describe(run: Run, cause: Cause) -> Finding:
+def subject_of(trial: Trial, place: str, site: str) -> str:
+    """Return the name of a place that is the same in all tests. `site` is the code that uses it."""
+    label = trial.places.label(place)
+    is_generated = label == SERVER_NAMED or (label.startswith(GENERATED) and label != place)
+    return f"{GENERATED_NAME} {site or 'another process'}" if is_generated else label
+
+
+def describe(run: Run, cause: Cause, is_note: bool = False) -> Finding:
     """Return the finding of a failed run."""
     trial, case = run.trial, run.trial.target
     assert case is not None
     assert trial.point is not None
     assert trial.application is not None
     site = cause.site or trial.application.origin_of(case.connection).site
-    subject = trial.places.label(cause.subject)
-    if subject == SERVER_NAMED or (subject.startswith(GENERATED) and subject != cause.subject):
-        subject = f"{GENERATED_NAME} {site or 'another process'}"
+    subject = subject_of(trial, cause.subject, site)
     place = describe_queues(case.queues) or describe_exchange(case.exchange)
     fault = trial.point.describe(name_of(trial.target_message), place)
-    is_note = cause.verdict is Verdict.NOTE
-    details = list(_details(run, cause))
-    return Finding(cause.name, subject, site, is_note, str(trial.point), fault, cause.text, details)
+    details = list(_details(run, cause, has_history=not is_note))
+    found = Finding(
+        cause.name, subject, site, is_note, str(trial.point), fault, cause.text, details
+    )
+    if run.caller_error is not None and not trial.options.allow_publish_errors:
+        found.former_cause = CALLER_ERROR
+    return found
 
 
-def _details(run: Run, cause: Cause) -> Iterator[str]:
+def _details(run: Run, cause: Cause, has_history: bool) -> Iterator[str]:
     own = run.trial.target_message
     for message in dict.fromkeys([own, cause.message or own]):
-        if cause.verdict is Verdict.PROBLEM and (steps := _history_of(run.trial, message)):
+        if has_history and (steps := _history_of(run.trial, message)):
             yield f"History of {name_of(message)}:"
             yield from (f"  {step}" for step in steps)
     if run.failures:

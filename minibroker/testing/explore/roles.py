@@ -79,8 +79,7 @@ class Classifier:
         if in_background or isinstance(error, AssertionError) or not isinstance(error, Exception):
             return None
         # These report a message that has not arrived, and not the fault itself.
-        is_empty = isinstance(error, TimeoutError | queue.Empty | asyncio.QueueEmpty)
-        if comes_from_client(error) and not is_empty:
+        if comes_from_client(error, ignored=(TimeoutError, queue.Empty, asyncio.QueueEmpty)):
             return CallerError.CONNECTION
         innermost = [each for each in frames if role_of(each) in APPLICATION_ROLES][-1:]
         return None if all(map(self._is_test, innermost)) else CallerError.OTHER

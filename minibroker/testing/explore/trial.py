@@ -56,14 +56,18 @@ class EndState:
     consumer_counts: Counter[str] = field(default_factory=Counter)
     missing: list[Missing] = field(default_factory=list)
     backlog: Counter[str] = field(default_factory=Counter)
+    parked: Counter[str] = field(default_factory=Counter)
+    """The part of `backlog` that consumers hold on purpose, such as tasks with a countdown."""
     outputs: dict[Command, str] = field(default_factory=dict)
     """The end of each application's output since the fault."""
     exit_statuses: list[int | None] = field(default_factory=list)
     """For each application process, its status if it has exited by itself."""
     exited: list[ApplicationProcess] = field(default_factory=list)
     """The processes that have exited after the fault, and not as they do without it."""
-    was_behind: bool = False
-    """Whether the application was still recovering or working when the test function ended."""
+    had_backlog: bool = False
+    """Whether the consumers had more messages left than usual when the test function ended."""
+    was_unpublished: bool = False
+    """Whether the discarded publish had not been repeated when the test function ended."""
     was_unfinished: bool = False
     """Whether a message was still waiting to be handled again when the test function ended."""
     inspected: set[str] = field(default_factory=set)
@@ -369,6 +373,15 @@ class Trial:
         assert self.point is not None
         key = "delivery", self.point.place
         return self._counts[key] > self.reference._counts[key]
+
+    def is_unpublished(self) -> bool:
+        """Return whether the fault discarded a publish, and the application has not repeated it."""
+        assert self.reference is not None
+        assert self.point is not None
+        stored, expected = (
+            it.publishes.counts()[self.point.place] for it in (self, self.reference)
+        )
+        return self.point.failure.name in {"lose-publish", "nack"} and stored < expected
 
     def is_duplicate(self, view: MessageView) -> bool:
         """Return whether a message is a copy that the fault explains, or its dead letter."""

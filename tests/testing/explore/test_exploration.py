@@ -276,12 +276,12 @@ class TestDiagnosis:
     @pytest.mark.parametrize(
         ("handle", "check", "summary"),
         [
-            ("entry.redelivered or done.append(7)", "done", "*1 problem: skipped redelivery"),
-            ("done.append(entry)", "not done[0].redelivered", "*1 skipped: *requeued correctly*"),
+            ("entry.redelivered or done.append(7)", "done", "*1 problem: skipped redelivery*"),
+            ("done.append(entry)", "not done[0].redelivered", "*assert it in the test*"),
         ],
         ids=["handler skips it", "test asserts it"],
     )
-    def test_redelivered_flag_is_blamed_only_in_a_handler(self, explore, handle, check, summary):
+    def test_dependence_on_the_redelivered_flag_is_named(self, explore, handle, check, summary):
         tests = f"""
             def test_it(broker, broker_consumer, put):
                 def main():
@@ -301,7 +301,7 @@ class TestDiagnosis:
                 assert {check}
         """
         result = explore(tests, "--minibroker-case=restart-before-delivery:orders:1")
-        result.stdout.fnmatch_lines([summary])
+        pytest.LineMatcher([words_of(result)]).fnmatch_lines([summary])
 
     def test_message_lost_with_its_queue_in_a_crash_is_no_early_ack(self, explore):
         tests = """
@@ -323,6 +323,36 @@ class TestDiagnosis:
         """
         result = explore(tests, "--minibroker-case=crash-after-ack:orders:1")
         result.stdout.fnmatch_lines(["fault exploration found 1 problem: temporary queue"])
+
+    def test_counting_calls_after_a_correct_requeue_is_explained(self, explore):
+        tests = """
+            from minibroker_client import Queue
+            from service import connect
+
+            def test_it(broker, broker_consumer, put):
+                def handle(order, message):
+                    calls.append(order)
+                    try:
+                        send(broker, order, "invoices", attempts=1)
+                    except MiniBrokerClientError:
+                        return message.requeue()
+                    message.ack()
+
+                def main():
+                    with connect(broker) as connection:
+                        connection.Consumer(Queue("orders"), callbacks=[handle]).consume()
+                        while True:
+                            connection.drain_events()
+
+                calls = []
+                broker_consumer(main)
+                put(7)
+                broker.settle()
+                assert calls == [7]
+        """
+        result = explore(tests, "--minibroker-case=nack:invoices:1")
+        result.assert_outcomes(failed=1)
+        assert re.search("requeued correctly.* If the test counts the handler's", words_of(result))
 
     def test_changed_order_is_mentioned(self, explore):
         tests = """
@@ -553,36 +583,6 @@ class TestUndecided:
             ["*1 skipped: the test failed once*", "*=lose-publish:orders:1"]
         )
 
-    def test_correct_requeue_is_no_finding(self, explore):
-        tests = """
-            from minibroker_client import Queue
-            from service import connect
-
-            def test_it(broker, broker_consumer, put):
-                def handle(order, message):
-                    calls.append(order)
-                    try:
-                        send(broker, order, "invoices", attempts=1)
-                    except MiniBrokerClientError:
-                        return message.requeue()
-                    message.ack()
-
-                def main():
-                    with connect(broker) as connection:
-                        connection.Consumer(Queue("orders"), callbacks=[handle]).consume()
-                        while True:
-                            connection.drain_events()
-
-                calls = []
-                broker_consumer(main)
-                put(7)
-                broker.settle()
-                assert calls == [7]
-        """
-        result = explore(tests, "--minibroker-case=nack:invoices:1")
-        result.assert_outcomes(passed=1)
-        result.stdout.fnmatch_lines(["*1 skipped: a message was requeued correctly*"])
-
     def test_test_that_does_not_wait_for_the_reconnect_is_not_blamed(self, explore):
         result = explore(
             """
@@ -651,9 +651,27 @@ class TestDeadline:
             ["*transient message", "*did not finish within*", "*Stacks*", "*Event().wait()"]
         )
 
-    def test_service_that_keeps_reconnecting_and_failing_is_explored_once(self, explore, project):
+    def test_timeout_does_not_hide_the_other_faults_of_its_queue(self, explore):
+        tests = """
+            from minibroker_client.exceptions import ConnectionException, MessageNacked
+
+            @pytest.mark.broker_explore(rerun_timeout=1, exclude_faults=["lose-publish", "restart"])
+            def test_it(broker):
+                try:
+                    send(broker, 7, attempts=1)
+                except MessageNacked:
+                    pass
+                except ConnectionException:
+                    threading.Event().wait()
+                broker.assert_queue("orders", ready=1)
+        """
+        result = explore(tests, in_subprocess=True)
+        result.stdout.fnmatch_lines(["fault exploration found 2 problems: hang, ignored nack"])
+
+    def test_service_that_keeps_reconnecting_and_failing_is_one_problem(self, explore, project):
         project.configure("minibroker_timeout = 1")
         tests = """
+            @pytest.mark.broker_explore(exclude_faults=["crash", "restart"])
             def test_it(broker, broker_consumer, put):
                 rows = []
 
@@ -674,4 +692,4 @@ class TestDeadline:
                     broker.settle(100)
         """
         result = explore(tests, in_subprocess=True)
-        result.stdout.fnmatch_lines(["1. reconnect loop (orders)", "*(4 reruns)*1 problem found"])
+        result.stdout.fnmatch_lines(["1. reconnect loop (orders)", "2 points*1 problem found"])
