@@ -249,12 +249,15 @@ def _explored_reports(terminal: Any) -> list[Any]:
     return [each for each in reports if hasattr(each, EXPLORATION)]
 
 
+@pytest.hookimpl(tryfirst=True)  # before JUnit XML is written
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Shorten the failures of explored tests, so that the terminal has one report per cause."""
-    if explored := _explored_reports(session.config.pluginmanager.get_plugin("terminalreporter")):
-        from .explore.pytest_summary import shorten_failures  # noqa: PLC0415 -- lazy import
+    """Judge the results of fault exploration over all tests."""
+    plugins = session.config.pluginmanager
+    explored = _explored_reports(plugins.get_plugin("terminalreporter"))
+    if explored or plugins.has_plugin(EXPLORATION):
+        from .explore.pytest_plugin import register  # noqa: PLC0415 -- lazy import
 
-        shorten_failures(session.config, explored)
+        register(session.config).conclude(session, explored)
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:

@@ -25,8 +25,9 @@ pytestmark = requires("POSIX shell")
 
 RUN = [sys.executable, "-m", "minibroker", "run", "--port=0", "--no-management"]
 EXPLORE = ["--reset=rm -f ledger", "--explore-option=restart_downtime=0.05"]
+GREEN = "no problem found, 0 unproven queues, 0 blind tests"
 TEST = """
-import os, pathlib, time, urllib.request, pika
+import os, pathlib, sys, time, urllib.request, pika
 with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as connection:
     channel = connection.channel()
     channel.confirm_delivery()
@@ -37,7 +38,7 @@ with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as conn
     if url := os.environ.get("MINIBROKER_TEST_CONTROL_URL"):
         headers = {"Content-Type": "application/json"}
         urllib.request.urlopen(urllib.request.Request(f"{url}/settle", b'{"timeout": 30}', headers))
-    while not (ledger.exists() and ledger.read_text()):
+    while (not url or "--wait" in sys.argv) and not (ledger.exists() and ledger.read_text()):
         time.sleep(0.01)
     assert channel.basic_get("own")[2] == b"transient"
     assert ledger.read_text() == "7\\n", ledger.read_text().split()
@@ -199,17 +200,34 @@ class TestExploration:
         assert "1 point explored" in again.stdout
         assert "consuming\nconsuming" in again.stderr
 
+    def test_a_test_that_sees_the_state_of_an_earlier_run_leaves_its_queue_unproven(self, run):
+        options = "--explore-option=exclude_faults=['crash', 'restart']", service()
+        done = run("--explore", *options)
+        assert done.returncode == 1
+        assert "To fix: pass --reset COMMAND" in done.stdout
+        assert "no problem found, 1 unproven queue, 1 blind test" in done.stdout
+        (line,) = (each for each in done.stdout.splitlines() if "Rerun: " in each)
+        again = run(*EXPLORE, *shlex.split(line)[3:], command=RUN[:4])
+        assert (again.returncode, GREEN in again.stdout) == (0, True)
+
+    @full
+    def test_the_baseline_accepts_an_unproven_queue(self, run):
+        options = "--explore-option=exclude_faults=['crash', 'restart']", service()
+        assert run("--update-baseline", *options).returncode == 0
+        done = run("--explore", *options)
+        assert (done.returncode, "1 accepted, 1 unproven queue" in done.stdout) == (0, True)
+
     def test_the_connections_and_messages_of_the_test_survive_a_restart(self, run):
         done = run(*EXPLORE, "--case=restart-before-delivery:orders:1", service())
         assert (done.returncode, done.stdout.splitlines()) == (
             0,
-            ["1 point explored (2 reruns), 0 skipped: no problem found"],
+            [f"1 point explored (3 reruns), 0 skipped: {GREEN}"],
         )
 
     @full
     def test_a_supervised_application_may_exit(self, run):
         done = run(*EXPLORE, "--explore", "--supervised", service("exit", "slow"))
-        assert done.stdout == "5 points explored (6 reruns), 0 skipped: no problem found\n"
+        assert done.stdout == f"5 points explored (7 reruns), 0 skipped: {GREEN}\n"
 
     @full
     @pytest.mark.parametrize(
@@ -232,7 +250,7 @@ class TestExploration:
     @full
     def test_a_test_that_waits_forever_is_ended(self, run):
         options = "--case=crash-after-ack:orders:1", "--explore-option=rerun_timeout=8"
-        done = run(*EXPLORE, *options, service("early-ack"))
+        done = run(*EXPLORE, *options, service("early-ack"), *python(TEST), "--wait")
         assert "1. ack before the work (orders)" in done.stdout
         assert "the test did not finish within 8 seconds" in done.stdout
 
@@ -243,7 +261,7 @@ class TestExploration:
         options = "--case=lose-ack:orders:1", f"--init={script}", service()
         done = run(*EXPLORE, *options, "--", "sh", "-c", test)
         assert done.returncode == 0, done.stderr
-        assert (tmp_path / "vhosts").read_text().split().count("shop") == 3
+        assert (tmp_path / "vhosts").read_text().split().count("shop") == 4
 
     @pytest.mark.parametrize(
         ("words", "status", "text"),

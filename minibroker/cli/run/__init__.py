@@ -39,7 +39,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "The options are those of `minibroker serve`. The broker's whole log is shown "
         "only with --log-level. Exit status: that of the command, or 2 if the broker or an --app "
         "cannot start, or a script fails. It is 1 if the command passes, but an --app fails or "
-        "--explore finds a problem."
+        "--explore finds a problem or an unproven queue."
     )
     setup_options.add_arguments(parser)
     _add_application_arguments(parser)

@@ -14,9 +14,11 @@ from typing import Any
 from ...common.real_time import monotonic
 from ...common.safe_text import safe_message
 from ...testing.explore.baseline import Baseline, open_baseline
-from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Exploration, Explorer
+from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
 from ...testing.explore.findings import COMMAND
 from ...testing.explore.options import Options, parse_settings
+from ...testing.explore.proof import SETTLE_REQUEST, add_unproven
+from ...testing.explore.result import Exploration
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
@@ -29,7 +31,6 @@ from .reruns import CommandRunner
 
 UPDATE_BASELINE = "--update-baseline"
 NO_TRAFFIC = "no --app published or received a message during the test"
-SETTLE_CALL = "POST $MINIBROKER_TEST_CONTROL_URL/settle"
 RESET_HINT = "--reset COMMAND clears the applications' state before each run."
 
 
@@ -59,7 +60,7 @@ def explore(given: Mapping[str, Any], line: Sequence[str]) -> int:
     if first.trial.end.has_own_faults or first.trial.application is None:
         result = Exploration(obstacle=OWN_FAULTS if first.trial.end.has_own_faults else NO_TRAFFIC)
     else:
-        result = Explorer(first.trial, runner.run, [], show_progress).explore(given["case"])
+        result = Explorer(first, runner.run, [], show_progress).explore(given["case"])
     if not (result.obstacle or result.explored):
         result.obstacle = result.notice or ALL_SKIPPED
     for run in result.failed_runs if given["case"] else ():
@@ -76,11 +77,12 @@ def _conclude(
 ) -> int:
     """Apply the baseline, print the summary, and return the exit status."""
     test, command = COMMAND + safe_message(shlex.join(line)), partial(_command_for, given, line)
-    for each in result.findings:
+    for each in [*result.findings, *result.doubts]:
         each.test, each.command = test, command(each.case)
         is_known = not given["case"] and baseline.entry_of(each, result.places) is not None
         each.is_accepted = not each.is_note and (is_known or given["update_baseline"])
     records = {test: to_record(result, options.pattern_use(), command)}
+    result.findings += add_unproven(records)
     summary = Summary(records, lambda text, **_: print(text), is_verbose=True)
     sys.stderr.flush()
     summary.write_counts(summary.write_findings(), "", f" in the test, because {result.obstacle}")
@@ -90,8 +92,7 @@ def _conclude(
         )
     if result.detail:
         print(indent(result.detail, "  "), RESET_HINT, sep="\n")
-    summary.write_warnings(SETTLE_CALL)
-    has_problems = any(each.is_problem for each in result.findings)
+    summary.write_warnings(SETTLE_REQUEST)
     if given["update_baseline"]:
         try:
             baseline.update(records)
@@ -100,7 +101,7 @@ def _conclude(
         print(f"wrote {pluralize(baseline.entries, 'finding')} to {baseline.path}")
     elif not given["case"]:
         summary.write_fixed(baseline, UPDATE_BASELINE)
-    return int(has_problems or not result.explored)
+    return int(result.has_problem or not result.explored)
 
 
 def _without_password(option: str) -> str:

@@ -71,7 +71,7 @@ class CommandRunner:
                 if status := each._exit_status:
                     run.failures.append(str(each.exit_error))
                     self.status, self.failure = self.status or 1, f"{each} {describe_exit(status)}"
-            if trial.point is None:
+            if trial.reference is None:
                 self._usual_duration = monotonic() - began
         return run
 

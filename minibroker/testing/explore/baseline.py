@@ -10,7 +10,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from .findings import COMMAND, GENERATED_NAME, Finding
+from .findings import COMMAND, GENERATED_NAME, UNPROVEN, Finding
+from .proof import proof_key, proven_in
 
 DEFAULT_NAME = "minibroker-baseline.json"
 
@@ -75,9 +76,11 @@ class Baseline:
         self, entry: Accepted, records: Mapping[str, Mapping[str, Any]]
     ) -> dict[str, str]:
         """Return the tests of an entry that still exist, but have not passed their case."""
+        proven = proven_in(records) if entry.cause == UNPROVEN else ()
         return {
             test: case
             for test, case in entry.tests.items()
+            if proof_key(entry.subject, case) not in proven
             if (self._exists(test) if test not in records else _is_open(case, records[test]))
         }
 

@@ -149,6 +149,9 @@ def is_decided(trial: Trial) -> bool:
 def interrupt(trial: Trial) -> None:
     """End the waits of the kit, because a run is being interrupted. Thread-safe."""
     trial.is_interrupted = True
+    if trial.control is not None and trial.application is not None:
+        with trial.application.broker._model.lock:
+            trial.control.restore()
     if trial.returning is not None and trial.application is not None:
         with trial.application.broker._model.lock:
             if trial.is_active:  # the test is still waiting for them

@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import cache, partial
-from math import inf
 
-from ...common.real_time import monotonic
 from ..processes.group import CAN_FIND_CHILDREN
+from . import proof
+from .control import CONTROL
 from .diagnosis import diagnose, explain_caller_error
 from .evidence import Cause, Evidence, Run
 from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
 from .findings import Finding, describe
-from .trial import Trial, Variant
+from .reruns import Reruns
+from .result import Exploration
+from .trial import Trial
 from .verdict import Verdict, decide
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
-KILL_MOMENTS = (0.5, 0.8, 0.3)
-"""The fractions of a job's usual time at which to kill it, until one attempt hits the job."""
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
-CONTROL = "excluded, because Celery's control messages and direct replies may be lost by design"
+CONTROL_TRAFFIC = (
+    "excluded, because Celery's control messages and direct replies may be lost by design"
+)
 IN_FIXTURE = "the event occurs in a fixture or at start-up, and faults apply only during the test"
 OUTLIVES_TEST = (
     "the connection outlives the test, as in a global pool; if the application replaces it after a "
@@ -61,40 +61,11 @@ NOT_REPEATABLE = (
 )
 
 
-@dataclass(slots=True)
-class Exploration:
-    """The result of exploring one test."""
-
-    explored: int = 0
-    reruns: int = 0
-    skipped: Counter[str] = field(default_factory=Counter)
-    """The number of points that were skipped, by reason."""
-    undecided: list[tuple[str, str]] = field(default_factory=list)
-    """The skipped cases at which the test failed, each with the reason why that proves nothing."""
-    open_cases: list[str] = field(default_factory=list)
-    """The cases that are not known to pass, without those between the ends of similar points."""
-    unfinished: int = 0
-    """The explored points at which the test passed before a message was handled again."""
-    places: list[str] = field(default_factory=list)
-    findings: list[Finding] = field(default_factory=list)
-    failed_runs: list[Run] = field(default_factory=list)
-    """The runs that have shown the findings."""
-    obstacle: str = ""
-    """The reason why the test was not explored, if it was not."""
-    detail: str = ""
-    """The failure behind `obstacle`, if any."""
-    notice: str = ""
-    """A remark about the requested case."""
-    seconds: float = 0.0
-    reconnect_seconds: float = 0.0
-    """The part of `seconds` that was spent waiting for consumers which did return."""
-
-
 class Explorer:
     """Explores one test.
 
     Args:
-        reference: The passing run without a fault.
+        first: The passing run without a fault.
         rerun: Runs the test again with fresh fixtures.
         confirmed: The findings of earlier tests, which need not be reproduced. It is extended.
         on_progress: Receives a short description before each rerun.
@@ -102,74 +73,56 @@ class Explorer:
 
     def __init__(
         self,
-        reference: Trial,
+        first: Run,
         rerun: Callable[[Trial], Run],
         confirmed: list[Finding],
         on_progress: Callable[[str], object],
     ) -> None:
-        self._reference, self._options = reference, reference.options
-        self._rerun, self._confirmed, self._on_progress = rerun, confirmed, on_progress
+        self._options, self._confirmed = first.trial.options, confirmed
         self._result = Exploration()
-        self._position = ""
-        self._variant_run = cache(self._run)
+        self._reruns = Reruns(first, rerun, on_progress, self._result)
+        self._prover = proof.Prover(self._reruns, self._result)
+        self._variant_run = cache(self._reruns.run)
         self._causes: list[Cause] = []
-        self._is_broken = False
-        """Whether the test now fails without a fault, so that no rerun can show anything."""
 
     def explore(self, only: str | None = None, renews_reference: bool = False) -> Exploration:
         """Rerun the test for the first and the last of similar points, or for the named case.
 
         With `renews_reference`, the first run had other connections than a rerun has.
         """
+        result, is_control = self._result, (only or "").partition(":")[0] == CONTROL
+        if (failed := self._reruns.prepare(renews_reference)) is not None:
+            self._on_unrepeatable(failed)
+        elif only and is_control:
+            self._repeat_control(only)
+        elif self._explore_points(only) and not (only and result.has_problem):
+            self._prover.prove(self._prover.controls())
+        result.skipped = +result.skipped
+        result.places = self._reruns.reference.places.labels()
+        for each in result.doubts:  # a selected fault says nothing about the other tests
+            each.is_note = bool(only) and not is_control
+        return result
+
+    def _explore_points(self, only: str | None) -> bool:
+        """Rerun the test with each failure. Return whether there was any."""
         result = self._result
-        if (failed := self._prepare(renews_reference)) is not None:
-            detail = "\n".join([*failed.failures, failed.stacks]).strip()
-            return Exploration(reruns=result.reruns, obstacle=NOT_REPEATABLE, detail=detail)
         groups = self._similar_points()
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
         for number, group in enumerate(groups, 1):
-            self._position = f"{number}/{len(groups)} "
+            self._reruns.position = f"{number}/{len(groups)} "
             ends = list(dict.fromkeys([group[0], group[-1]]))
             result.open_cases += map(str, ends)
             for point in ends:
                 self._explore_point(point)
             result.skipped[SIMILAR] += len(group) - len(ends)
-        result.skipped, result.places = +result.skipped, self._reference.places.labels()
-        return result
-
-    def _prepare(self, renews_reference: bool) -> Run | None:
-        """Repeat the test without a fault, to learn what differs. Return the run if it fails."""
-        if renews_reference:
-            if (renewed := self._run(None)).failed:
-                return renewed
-            self._reference = renewed.trial
-        reference = self._reference
-        if all(
-            each.is_excluded or each.in_fixture or each.outlives_test for each in reference.events
-        ):
-            return None
-        if (control := self._run(None)).failed:
-            return control
-        reference.places.find_generated(control.trial.places)
-        jobs = {
-            (it.place, it.number): it.job_seconds for it in control.trial.events if it.job_seconds
-        }
-        for each in reference.events:  # a busy machine may have slowed one of the runs down
-            if each.job_seconds:
-                each.job_seconds = min(each.job_seconds, jobs.get((each.place, each.number)) or inf)
-        # A consumer that was just stopping at the end of one run is not a permanent one.
-        counts, again = reference.end.consumer_counts, control.trial.end.consumer_counts
-        for place in counts.keys() - again.keys():
-            if not (reference.places.is_generated(place) and again.keys() - counts.keys()):
-                del counts[place]
-        return None
+        return bool(groups)
 
     def _similar_points(self) -> list[list[Point]]:
         groups: dict[tuple[int, str], list[Point]] = {}
-        for event in self._reference.events:
-            label = self._reference.places.label(event.place)
+        for event in self._reruns.reference.events:
+            label = self._reruns.reference.places.label(event.place)
             for number, failure in enumerate(FAILURES):
                 if failure.kind != event.kind or not failure.applies(event):
                     continue
@@ -183,7 +136,7 @@ class Explorer:
 
     def _why_omitted(self, event: Event, failure: Failure) -> str:
         if event.is_excluded or self._options.excludes_fault(failure.name):
-            return CONTROL if event.is_control else EXCLUDED
+            return CONTROL_TRAFFIC if event.is_control else EXCLUDED
         if event.in_fixture:
             return IN_FIXTURE
         if event.outlives_test:
@@ -202,35 +155,15 @@ class Explorer:
         self._result.notice = f"it has no case {case!r}"
         return found
 
-    def _run(self, point: Point | None, variant: Variant | None = None) -> Run:
-        if point is None or not point.failure.interrupts_job:
-            return self._run_once(point, variant, 0)
-        *earlier, last = (moment * point.job_seconds for moment in KILL_MOMENTS)
-        for delay in earlier:
-            run = self._run_once(point, variant, delay)
-            if run.failed or run.trial.target is None or run.trial.has_extra_deliveries():
-                return run
-        return self._run_once(point, variant, last)
-
-    def _run_once(self, point: Point | None, variant: Variant | None, delay: float) -> Run:
-        result, began = self._result, monotonic()
-        self._on_progress(f"{self._position}{point}" if point else "without a fault")
-        trial = Trial(self._options, point, None if point is None else self._reference)
-        trial.variant, trial.kill_delay = variant, delay
-        run = self._rerun(trial)
-        result.reruns += 1
-        result.seconds += monotonic() - began
-        result.reconnect_seconds += 0 if trial.returning is None else trial.returning.watch.waited
-        return run
-
     def _explore_point(self, point: Point) -> None:
         """Rerun the test with one failure."""
-        if self._is_broken:
+        if self._reruns.is_broken:
             self._result.skipped[BROKEN_BY_FAULT] += 1
+            self._prover.doubt(proof.BROKEN, point.place, str(point))
             return
-        run = self._run(point)
+        run = self._reruns.run(point)
         if run.trial.target is None:
-            self._is_broken = run.failed and self._run(None).failed
+            self._reruns.is_broken = run.failed and self._reruns.run(None).failed
             self._result.skipped[NOT_REACHED] += 1
         elif run.failed:
             self._on_failure(point, run)
@@ -248,12 +181,11 @@ class Explorer:
             self._result.explored += 1
             self._result.unfinished += trial.end.was_unfinished
             if not trial.end.was_unfinished:
-                self._result.open_cases.remove(str(point))
+                self._prover.decided[point] = True
 
     def _on_failure(self, point: Point, run: Run) -> None:
         evidence = self._evidence(run)
-        facts = evidence.facts()
-        verdict = decide(facts)
+        verdict = decide(evidence.facts())
         if verdict in {Verdict.DELAYED, Verdict.NOT_RESTARTABLE}:
             self._skip_failed(point, UNDECIDED[verdict])
             return
@@ -266,7 +198,9 @@ class Explorer:
             self._skip_failed(point, NOT_REPRODUCED)
         elif verdict is Verdict.TOO_EARLY:
             self._skip_failed(point, UNDECIDED[verdict])
+            self._prover.doubt(proof.TOO_EARLY, point.place, str(point))
         else:
+            self._prover.decided[point] = False
             self._result.explored += 1
             self._causes += causes
             for each in findings:
@@ -283,7 +217,7 @@ class Explorer:
         return bool(findings) and any(map(findings[0].has_same_cause, self._confirmed))
 
     def _recurs(self, point: Point, verdict: Verdict) -> bool:
-        runs = (self._run(point) for _ in range(CONFIRMATIONS))
+        runs = (self._reruns.run(point) for _ in range(CONFIRMATIONS))
         failed = (each for each in runs if each.failed and each.trial.target is not None)
         verdicts = (decide(self._evidence(each).facts()) for each in failed)
         return any(each in {verdict, Verdict.PROBLEM, Verdict.TOO_EARLY} for each in verdicts)
@@ -302,3 +236,20 @@ class Explorer:
         result.findings.append(finding)
         if not any(each is run for each in result.failed_runs):
             result.failed_runs.append(run)
+
+    def _repeat_control(self, only: str) -> None:
+        controls = self._prover.controls()
+        if named := {place: case for place, case in controls.items() if case == only}:
+            controls = named
+        else:
+            self._result.notice = f"it has no case {only!r}"
+        self._prover.prove(controls)
+        self._result.explored = len(controls)
+
+    def _on_unrepeatable(self, failed: Run) -> None:
+        result = self._result
+        result.obstacle = NOT_REPEATABLE
+        result.detail = "\n".join([*failed.failures, failed.stacks]).strip()
+        cases = {group[0].place: str(group[0]) for group in reversed(self._similar_points())}
+        for place, case in (cases | self._prover.controls()).items():
+            self._prover.doubt(proof.UNREPEATABLE, place, case)

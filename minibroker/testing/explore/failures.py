@@ -33,6 +33,8 @@ class Event:
     place: str
     number: int
     """The position among the events of this kind and place, from 1."""
+    site: str = ""
+    """The function that has opened the connection."""
     is_excluded: bool = False
     is_control: bool = False
     """Whether the event is excluded because its message may be lost by design."""
@@ -55,6 +57,11 @@ class Event:
     has_children: bool = False
     """Whether that process has child processes."""
 
+    @property
+    def is_spared(self) -> bool:
+        """Whether no fault may be injected at this event."""
+        return self.is_excluded or self.in_fixture or self.outlives_test
+
     @classmethod
     def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
         """Describe an event. `number` is 0 in a fixture."""
@@ -70,6 +77,7 @@ class Event:
             case.kind,
             place,
             number,
+            site=application.origin_of(case.connection).site,
             is_excluded=is_excluded,
             is_control=all(map(is_control_traffic, case.queues or (case.exchange,))),
             in_fixture=not number,

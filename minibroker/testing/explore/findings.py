@@ -15,6 +15,7 @@ from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
 GENERATED_NAME = "generated queue name in"
+UNPROVEN = "unproven"
 COMMAND = "$ "
 """The start of the name of a test that is a whole command, and not one of pytest."""
 WIDTH = 100
@@ -133,9 +134,12 @@ def format_report(title: str, group: list[Finding], max_tests: int | None = None
     """Format the findings of one cause. The first is the example."""
     first = group[0]
     subjects = ", ".join(dict.fromkeys(each.subject for each in group))
+    fault, text = "Fault", "Result" if first.is_note else "Likely cause"
+    if first.cause == UNPROVEN:
+        fault, text = "Reason", "To fix"
     lines = [
-        _paragraph(f"Fault: {first.fault}"),
-        _paragraph(f"{'Result' if first.is_note else 'Likely cause'}: {first.text}."),
+        _paragraph(f"{fault}: {first.fault}"),
+        _paragraph(f"{text}: {first.text}."),
         *([f"Connection opened by: {first.site}"] if first.site else []),
         *first.details,
         f"Rerun: {first.command}",

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -16,16 +16,19 @@ from ..formatting import pluralize
 from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
-from .explorer import ALL_SKIPPED, OWN_FAULTS, Exploration, Explorer
+from .explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
 from .findings import Finding, format_report
 from .options import Options, parse_settings
+from .proof import add_unproven
+from .pytest_junit import add_unproven_cases, properties_of
 from .pytest_runs import (
     ItemRunner,
     collect_garbage,
     garbage_collection_disabled,
     is_unexpected_pass,
 )
-from .pytest_summary import headline, load_baseline
+from .pytest_summary import headline, load_baseline, shorten_failures
+from .result import Exploration
 from .summary import to_record
 from .trial import Trial
 
@@ -54,16 +57,23 @@ REPEATED_OPTIONS = ("--minibroker-localhost", "--minibroker-clock", "--minibroke
 """The options that the command for a rerun repeats."""
 
 
-def register(config: pytest.Config) -> None:
-    """Register the plugin, unless it is registered."""
+def register(config: pytest.Config) -> ExplorationPlugin:
+    """Return the plugin, and register it first if necessary."""
     if is_exploring(config) and config.getoption(REAL):
         raise pytest.UsageError(f"{EXPLORE} cannot be combined with {REAL}: {ON_REAL_BROKER}")
     if not config.pluginmanager.has_plugin(EXPLORATION):
         config.pluginmanager.register(ExplorationPlugin(config), EXPLORATION)
+    return cast("ExplorationPlugin", config.pluginmanager.get_plugin(EXPLORATION))
 
 
 def _is_dry_run(config: pytest.Config) -> bool:
     return bool(config.getoption("collectonly") or config.getoption("setuponly", False))
+
+
+def _selects_tests(config: pytest.Config) -> bool:
+    """Return whether single tests were selected, so that an omitted one may prove their queues."""
+    has_node_id = any("::" in each for each in config.args)
+    return bool(has_node_id or config.getoption("keyword") or config.getoption("lf", False))
 
 
 def _options_of(item: pytest.Item, defaults: dict[str, Any]) -> Options:
@@ -138,7 +148,7 @@ class ExplorationPlugin:
             # The limit of pytest-timeout is meant for one run. Reruns have their own.
             getattr(item.ihook, "pytest_timeout_cancel_timer", lambda **_: None)(item=item)
             on_progress = partial(self._show_progress, item)
-            explorer = Explorer(first.trial, runner.run, self._confirmed, on_progress)
+            explorer = Explorer(first, runner.run, self._confirmed, on_progress)
             result = explorer.explore(only, runner.prepare_reruns(first.trial))
         if not (result.obstacle or result.explored):
             result.obstacle = result.notice or ALL_SKIPPED
@@ -150,14 +160,16 @@ class ExplorationPlugin:
         if result.obstacle != NO_BROKER:
             record = to_record(result, options.pattern_use(), partial(_command, item))
             setattr(call, EXPLORATION, record)
-        first.reports[-1].user_properties += map(_as_property, result.findings)
+        first.reports[-1].user_properties += properties_of(result)
         return first.reports
 
     def _judge(self, item: pytest.Item, result: Exploration, call: Any) -> None:
         """Fail the test if it has a finding that is not accepted."""
         only, is_expected = self._config.getoption(CASE), is_unexpected_pass(call)
         accepts_all = is_expected or self._config.getoption(UPDATE_BASELINE)
-        for each in result.findings:
+        for each in result.doubts:
+            each.is_note |= not only and _selects_tests(self._config)
+        for each in [*result.findings, *result.doubts]:
             each.test, each.command = item.nodeid, _command(item, each.case)
             is_known = not only and self._baseline.entry_of(each, result.places) is not None
             each.is_accepted = not each.is_note and (accepts_all or is_known)
@@ -243,12 +255,20 @@ class ExplorationPlugin:
         if hasattr(report, EXPLORATION):
             self._records[report.nodeid] = getattr(report, EXPLORATION)
 
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Write the baseline, and fail a run that was asked to explore but has explored nothing."""
+    def conclude(self, session: pytest.Session, reports: Sequence[Any]) -> None:
+        """Fail a run that has an unproven queue or has explored nothing, and write the baseline.
+
+        `reports` includes those that pytest-xdist has sent before this plugin was registered.
+        """
         config = self._config
-        if hasattr(config, "workerinput") or _is_dry_run(config) or not is_exploring(config):
+        if hasattr(config, "workerinput") or _is_dry_run(config):
             return
-        if not (session.exitstatus or any(each["explored"] for each in self._records.values())):
+        shorten_failures(config, reports)
+        self._records |= {each.nodeid: getattr(each, EXPLORATION) for each in reports}
+        unproven = add_unproven(self._records)
+        add_unproven_cases(config, unproven)
+        is_empty = is_exploring(config) and not any(it["explored"] for it in self._records.values())
+        if not session.exitstatus and (is_empty or any(each.is_problem for each in unproven)):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
         if config.getoption(UPDATE_BASELINE):
             self._baseline.update(self._records)
@@ -259,12 +279,6 @@ class ExplorationPlugin:
         if self._config.getoption(UPDATE_BASELINE) and not _is_dry_run(self._config):
             count = pluralize(self._baseline.entries, "finding")
             terminalreporter.line(f"wrote {count} to {self._baseline.path}")
-
-
-def _as_property(finding: Finding) -> tuple[str, str]:
-    """Return a finding as a property for JUnit XML."""
-    kind = "note" if finding.is_note else "accepted" if finding.is_accepted else "problem"
-    return f"minibroker_{kind}", f"{finding.cause} ({finding.subject}): {finding.command}"
 
 
 def _command(item: pytest.Item, case: str) -> str:

@@ -100,7 +100,7 @@ class ItemRunner:
                 self._finish_fixtures()
                 for application in trial.applications.values():
                     shared_state.remove_leftovers(application, lifetime.is_abandoned)
-        if trial.point is None:
+        if trial.reference is None:
             self._usual_duration = sum(each.duration for each in run.reports)
         return run
 
@@ -122,12 +122,16 @@ class ItemRunner:
         assert self._usual_duration is not None
         config = self.item.config
         self._watchdog = Watchdog(run, self._usual_duration, partial(pytest.fail, pytrace=False))
-        watching = nullcontext() if config.getoption("usepdb", False) else self._watchdog.running()
+        uses_pdb = config.getoption("usepdb", False) and run.trial.control is None
+        watching = nullcontext() if uses_pdb else self._watchdog.running()
+        hooks = {"pytest_runtest_logreport"}  # subtests log their reports by themselves
+        if run.trial.control is not None:  # its failure is expected
+            hooks.add("pytest_exception_interact")
         style = config.getoption("tbstyle", "auto")
         if not config.getoption(CASE):
             config.option.tbstyle = "line"  # formatting a traceback can take longer than the test
         try:
-            with _without_side_effect_warnings(), _without_reports(config), watching:
+            with _without_side_effect_warnings(), _without_hooks(config, hooks), watching:
                 self._reset()
                 yield
         finally:
@@ -246,13 +250,12 @@ def is_unexpected_pass(report: pytest.TestReport) -> bool:
 
 
 @contextmanager
-def _without_reports(config: pytest.Config) -> Iterator[None]:
-    """Discard the reports that subtests log by themselves."""
+def _without_hooks(config: pytest.Config, hooks: set[str]) -> Iterator[None]:
     manager: Any = config.pluginmanager
     real = manager._inner_hookexec
 
     def call(name: str, *arguments: Any) -> Any:
-        return [] if name == "pytest_runtest_logreport" else real(name, *arguments)
+        return [] if name in hooks else real(name, *arguments)
 
     manager._inner_hookexec = call
     try:

@@ -10,7 +10,8 @@ from typing import Any
 from ..formatting import pluralize
 from ..plugin_state import BASELINE, CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
 from .baseline import Baseline, open_baseline
-from .findings import Finding
+from .findings import UNPROVEN, Finding
+from .proof import SETTLE_CALL
 from .summary import Summary, findings_in
 
 SLOW_RECONNECTS = 5.0
@@ -60,16 +61,22 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     summary.write_counts(results, f" in {tests}", "" if reports else reason)
     is_partial = config.getoption("keyword") or config.getoption("file_or_dir")
     is_checked = not (is_partial and config.getini("minibroker_explore_options"))
-    summary.write_warnings("broker.settle()", is_checked)
+    summary.write_warnings(SETTLE_CALL, is_checked)
     waited = summary.total("reconnect_seconds")
     if waited > max(SLOW_RECONNECTS, summary.total("seconds") / 2):
         terminal.line(RECONNECT_HINT.format(waited))
     _write_obstacles(terminal, summary, reports)
     if not (config.getoption(CASE) or config.getoption(UPDATE_BASELINE)):
         summary.write_fixed(load_baseline(config), UPDATE_BASELINE)
+    findings = (it for each in by_test.values() for it in findings_in(each))
+    if unproven := {
+        it.subject: it.test for it in findings if it.cause == UNPROVEN and it.is_problem
+    }:
+        by_id = {each.nodeid: each for each in reports}
+        terminal.stats[UNPROVEN] = [by_id[each] for each in unproven.values()]
     if not reports:
         terminal.stats["not explored"] = list(terminal.stats.get("passed", ()))
-    getattr(terminal, "_set_main_color", lambda: None)()  # adds "not explored" to the last line
+    getattr(terminal, "_set_main_color", lambda: None)()  # adds these counts to the last line
 
 
 def _write_obstacles(terminal: Any, summary: Summary, reports: Sequence[Any]) -> None:

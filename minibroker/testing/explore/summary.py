@@ -9,8 +9,8 @@ from typing import Any
 
 from ..formatting import pluralize
 from .baseline import Baseline
-from .explorer import Exploration
-from .findings import Finding, by_cause, format_report
+from .findings import UNPROVEN, Finding, by_cause, format_report
+from .result import Exploration
 
 MAX_LISTED, MAX_AFFECTED = 3, 20
 """The items in a list of the summary, and the tests of a problem, unless it is verbose."""
@@ -30,6 +30,8 @@ def to_record(
         "reruns",
         "open_cases",
         "places",
+        "proven",
+        "blind_to",
         "obstacle",
         "detail",
         "notice",
@@ -38,6 +40,7 @@ def to_record(
     return {
         **{name: getattr(result, name) for name in (*copied, "reconnect_seconds")},
         "findings": list(map(asdict, result.findings)),
+        "doubts": list(map(asdict, result.doubts)),
         "skipped": dict(result.skipped),
         "undecided": [[reason, command(case)] for case, reason in result.undecided],
         "patterns": patterns,
@@ -66,18 +69,31 @@ class Summary:
     def write_findings(self, shows_problems: bool = True) -> str:
         """Write one report for each cause, and return the counts of the reports."""
         findings = [it for each in self.records.values() for it in findings_in(each)]
-        problems = by_cause(each for each in findings if each.is_problem)
+        failing = [each for each in findings if each.is_problem]
+        problems = by_cause(each for each in failing if each.cause != UNPROVEN)
+        unproven = by_cause(each for each in failing if each.cause == UNPROVEN)
         notes = by_cause(each for each in findings if each.is_note)
         accepted = by_cause(each for each in findings if each.is_accepted)
         max_affected, max_listed = (None, None) if self.is_verbose else (MAX_AFFECTED, MAX_LISTED)
-        for number, group in enumerate(problems if shows_problems else (), 1):
+        for number, group in enumerate(problems * shows_problems + unproven, 1):
             self.line(format_report(f"{number}.", group, max_affected) + "\n")
         for group in notes:
             self.line(format_report("Note:", group, max_listed) + "\n")
         counts = [f"{pluralize(problems, 'problem') if problems else 'no problem'} found"]
         counts += [f"{len(accepted)} accepted"] * bool(accepted)
         counts += [pluralize(notes, "note")] * bool(notes)
+        queues = {each.subject for each in findings if each.cause == UNPROVEN}
+        blind = self._write_blind_tests()
+        if queues or blind or not problems:
+            counts += pluralize(queues, "unproven queue"), pluralize(blind, "blind test")
         return ", ".join(counts)
+
+    def _write_blind_tests(self) -> int:
+        queues = {test: ", ".join(each["blind_to"]) for test, each in self.records.items()}
+        if blind := [f"{test} ({names})" for test, names in queues.items() if names]:
+            self.line("blind tests, which also pass if the messages of a queue are discarded:")
+            self.write_list(blind)
+        return len(blind)
 
     def write_counts(self, results: str, where: str, why_nothing: str) -> None:
         """Write the numbers of explored and skipped points, with the reasons for the latter."""

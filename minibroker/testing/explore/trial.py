@@ -29,6 +29,7 @@ from ..watching.messages import (
     ready_entries,
 )
 from .application import Application, RestartLosses
+from .control import Control
 from .failures import Event, Point
 from .jobs import Jobs
 from .options import Options
@@ -96,12 +97,12 @@ class _AtTarget(Trigger):
 
 
 class Trial:
-    """One run of a test: without a fault, or with the failure of `point`.
+    """One run of a test: without a fault, with the failure of `point`, or with a `control`.
 
     Args:
         options: The settings for the test.
         point: The failure to inject.
-        reference: The run without a fault, if `point` is given.
+        reference: The run without a fault, unless this is such a run.
     """
 
     def __init__(
@@ -109,6 +110,7 @@ class Trial:
     ) -> None:
         self.options, self.point, self.reference = options, point, reference
         self.variant: Variant | None = None
+        self.control: Control | None = None
         self.kill_delay: float = 0.0
         """For a failure that interrupts a job, the seconds after the delivery."""
         self.applications: dict[TestBroker, Application] = {}
@@ -187,7 +189,7 @@ class Trial:
         self._jobs.close()
         while self._undo:
             self._undo.pop()()
-        if self.target is not None and self.application is not None:
+        if (self.target or self.control) and self.application is not None:
             broker = self.application.broker
             broker.faults._when_idle.wait()
             with broker._model.lock:
@@ -273,14 +275,22 @@ class Trial:
             self._on_publish(case, place, queues, is_own)
         elif case.kind != "ack":
             self._on_delivery(application, case, place, is_own)
-        if not is_own or (self._has_begun and not self.is_active):
-            return
+        if is_own and (self.is_active or not self._has_begun):
+            self._on_own_event(application, case, place, queues)
+
+    def _on_own_event(
+        self, application: Application, case: Case, place: str, queues: list[BaseQueue]
+    ) -> None:
         self.connections.add(case.connection)
         number = self.is_active and self._counts[case.kind, place] + 1
         self._counts[case.kind, place] += self.is_active and case.count
         event = Event.of(application, case, place, number)
         self._note_order(application, case, event)
-        if self.point is None:
+        if self.control is not None:
+            is_consumed = case.kind in {"delivery", "get"} and place == self.control.place
+            if is_consumed and not (event.is_spared or self.is_interrupted):
+                self.control.discard(application.broker, case)
+        elif self.point is None:
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
             self._jobs.add(case, event, application.origin_of(case.connection).process)

@@ -195,9 +195,11 @@ class FaultyChannel(Channel):
         """Fetch the next message from a queue, and apply `get` faults."""
         with self.lock:
             got = super().get(queue, no_ack)
-            if got is not None and self.faults._is_armed("get"):
-                self.faults._hit(self._case_for("get", got.entry)).finish()
-            return got
+            if got is None or not self.faults._is_armed("get"):
+                return got
+            case = self.faults._hit(self._case_for("get", got.entry))
+            case.finish()
+            return None if case.dropped else got
 
     def _subscribe(self, consumer: Consumer) -> None:
         if consumer.tag.startswith(WORKER_TAG_PREFIX):

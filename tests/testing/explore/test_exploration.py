@@ -45,7 +45,7 @@ def test_report_names_the_fault_the_cause_and_a_command_for_that_case(explore):
     assert "the message 'order 7' was handled twice: make the handler idempotent" in text
     assert "requeued to queue 'orders'" in text
     assert "Same cause: crash-before-ack:orders:1" in text
-    assert "4 points explored in 1 test (6 reruns), 0 skipped: 1 problem found" in text
+    assert "4 points explored in 1 test (7 reruns), 0 skipped: 1 problem found" in text
     _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
     again = explore(CHARGES, *arguments, option=None)
     again.stdout.fnmatch_lines([">*assert charges == *", "1 point explored in 1 test*"])
@@ -68,7 +68,7 @@ class TestPoints:
             """
         )
         result.assert_outcomes(passed=2)
-        result.stdout.fnmatch_lines(["44 points explored in 2 tests (46 reruns), 319 skipped*"])
+        result.stdout.fnmatch_lines(["44 points explored in 2 tests (50 reruns), 319 skipped*"])
 
     def test_fixtures_are_fresh_but_wider_ones_are_set_up_once(self, explore):
         result = explore(
@@ -462,14 +462,14 @@ class TestOptions:
         test = SEND.format("attempts=1")
         result = explore(test)
         result.assert_outcomes(passed=1)
-        result.stdout.fnmatch_lines(["Note: error in the caller (orders)", "*found, 1 note"])
+        result.stdout.fnmatch_lines(["Note: error in the caller (orders)", "*found, 1 note,*"])
         explore(marked("allow_publish_errors=False", test)).stdout.fnmatch_lines(
             ["fault exploration found 1 problem: error in the caller"]
         )
 
     @pytest.mark.sample(1)
     @pytest.mark.parametrize(
-        ("status", "summary"), [(503, "*found, 1 note"), (202, "*problem found")]
+        ("status", "summary"), [(503, "*found, 1 note,*"), (202, "*problem found")]
     )
     def test_failure_that_is_reported_in_a_result_is_a_note(self, explore, status, summary):
         tests = f"""
@@ -603,13 +603,15 @@ class TestUndecided:
                 interrupted = threading.Event()
                 broker_consumer(reconnect_late, stop=stop.set)
                 put(7)
-                while not (handled.is_set() or interrupted.wait(0.01)):
+                queue = broker.vhosts["/"].queues["orders"]  # a query of the kit would wait
+                while not (queue.acked or interrupted.wait(0.01)):
                     pass
                 test_is_over.set()
                 assert handled.is_set()
             """
         )
         result.stdout.fnmatch_lines(["*1 skipped: the test failed before the application had*"])
+        result.stdout.fnmatch_lines(["1. unproven (orders)", "*tests are the cause*", "*settle()*"])
 
     def test_pass_before_the_redelivery_is_reported(self, explore):
         tests = """

@@ -80,11 +80,13 @@ def work(url, done):
     handle = lambda body, ack, _: (done.add(body), ack())
     while True:{RECONNECTS[reconnects]}"""
     result = explore(tests, "--minibroker-case=restart-before-delivery:orders:1")
-    expected = "*no problem found" if reconnects == "always" else "*found 1 problem: no reconnect"
+    expected = (
+        "*no problem found, 0*" if reconnects == "always" else "*found 1 problem: no reconnect"
+    )
     result.stdout.fnmatch_lines([expected])
 
 
-EARLY, PASSES = "*found 1 problem: ack before the work", "1 point explored*no problem found"
+EARLY, PASSES = "*found 1 problem: ack before the work", "1 point explored*no problem found, 0*"
 HANDOFFS = {
     "pool": ("pool.submit(done.add, body), ack()", EARLY),
     "thread": ("threading.Thread(target=done.add, args=[body], name='pool').start(), ack()", EARLY),
@@ -169,9 +171,9 @@ async def work(url, done):
 
 def test_work_that_a_later_crash_ends_is_not_mistaken_for_a_duplicate(explore):
     tests = """
-        import asyncio, aio_pika
+        import asyncio, time, aio_pika
 
-        async def work(url, done):
+        async def work(url, done, received):
             async def add(body):
                 await may_finish.wait()
                 done.add(body)
@@ -180,6 +182,7 @@ def test_work_that_a_later_crash_ends_is_not_mistaken_for_a_duplicate(explore):
             async with await aio_pika.connect(url) as connection:
                 channel = await connection.channel()
                 async for order in await channel.declare_queue("orders", durable=True):
+                    received.append(order)
                     tasks.append(asyncio.create_task(add(order.body)))
                     await order.ack()
                     if order.body == b"8":
@@ -189,11 +192,12 @@ def test_work_that_a_later_crash_ends_is_not_mistaken_for_a_duplicate(explore):
 
         @pytest.mark.broker_explore(exclude_faults=["lose", "restart"])
         def test_it(broker, broker_consumer, put):
-            done = set()
-            broker_consumer(work, broker.url, done)
+            done, received = set(), []
+            broker_consumer(work, broker.url, done, received)
             put(b"7"), put(b"8")
             broker.settle()
-            while "all" not in done:  # settle does not wait for the work after an ack
+            deadline = time.monotonic() + 2  # settle does not wait for the work after an ack
+            while received and "all" not in done and time.monotonic() < deadline:
                 broker.settle()
             assert done == {b"7", b"8", "all"}
     """

@@ -47,10 +47,12 @@ def try_send(target, body, queue="orders"):
 
 def drain(target, handle, attempts):
     for _ in range(attempts):
-        with suppress(MiniBrokerClientError, TimeoutError), connect(target) as connection:
+        with suppress(MiniBrokerClientError), connect(target) as connection:
             on_message = lambda body, message: (handle(body), message.ack())
             connection.Consumer(Queue("orders"), callbacks=[on_message]).consume()
-            return connection.drain_events(timeout=5)
+            with suppress(TimeoutError):
+                connection.drain_events(timeout=1)
+            return
 """
 SERVED = """
 import shop
