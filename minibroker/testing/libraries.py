@@ -37,6 +37,13 @@ class Library(NamedTuple):
     """A function that runs briefly after subscribing, and discards the broker's close."""
 
 
+class Source(NamedTuple):
+    """The module that a frame was executing, and its file."""
+
+    module: str
+    file: str
+
+
 CLIENT, SUPPORT, FRAMEWORK = map(Library, (Role.CLIENT, Role.SUPPORT, Role.FRAMEWORK))
 LIBRARIES = {
     "aio_pika": CLIENT,
@@ -111,6 +118,12 @@ def role_of_module(module: str) -> Role:
 def module_of(frame: FrameType) -> str:
     """Return the name of the module that a frame is executing."""
     return str(frame.f_globals.get("__name__", ""))
+
+
+def source_of(frame: FrameType) -> Source:
+    """Return the source of a frame. A module that runs as `__main__` has its real name."""
+    name = getattr(frame.f_globals.get("__spec__"), "name", None) or module_of(frame)
+    return Source(name, frame.f_code.co_filename)
 
 
 def role_of(frame: FrameType) -> Role:

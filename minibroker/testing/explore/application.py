@@ -14,7 +14,9 @@ from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.vhost import VHost
+from ..faults.faulty_socket import socket_of
 from ..faults.kill import KILLED
+from ..libraries import Source
 from ..patches.origins import UNKNOWN, Origin
 from ..watching.messages import original_of, ready_entries
 from .options import Options
@@ -57,6 +59,8 @@ class Application:
         """The only virtual host to explore, on a broker that other tests share."""
         self.older = set(broker._model.connections())
         """The connections from before this run."""
+        self.used: set[Connection] = set()
+        """Its connections that have published, received or acked a message in this run."""
         self._older_consumers = set(self.all_consumers())
         self.declared: set[tuple[str, str, str]] = set()
         """The virtual host, kind and name of each queue and exchange that it has declared."""
@@ -66,6 +70,7 @@ class Application:
         self.test_thread = threading.current_thread()
         self.has_test_loop: Callable[[], bool] = bool
         """Returns whether the test's thread has an event loop that can run after the test."""
+        self.is_test_code: Callable[[Source], bool] = lambda _: False
 
     def vhosts(self) -> list[VHost]:
         """Return the virtual hosts that are explored."""
@@ -86,7 +91,22 @@ class Application:
 
     def outlives_test(self, connection: Connection) -> bool:
         """Return whether a connection is spared because later tests may depend on it."""
-        return connection in self.older and not self.options.shared_connections
+        is_allowed = self.options.shared_connections
+        if connection not in self.older or is_allowed:
+            return False
+        return (
+            is_allowed is not None or connection not in self.used or self._may_be_tests(connection)
+        )
+
+    def _may_be_tests(self, connection: Connection) -> bool:
+        """Return whether test code may have opened a connection before exploration began."""
+        origin = self.origin_of(connection)
+        is_known = origin.is_test is not None or origin.supervised is not None
+        if is_known or self.options.lists("include_connections", connection):
+            return False
+        if (client := self.broker.faults._client_sockets.get(connection)) is None:
+            return socket_of(connection) is None  # otherwise it is from another process
+        return client.opener is None or self.is_test_code(client.opener)
 
     def is_explored(self, connection: Connection) -> bool:
         """Return whether faults may affect a connection."""

@@ -27,8 +27,13 @@ CONTROL_TRAFFIC = (
 )
 IN_FIXTURE = "the event occurs in a fixture or at start-up, and faults apply only during the test"
 OUTLIVES_TEST = (
-    "the connection outlives the test, as in a global pool; if the application replaces it after a "
-    "failure, set shared_connections=True"
+    "the connection outlives the test, and may be the test's own or is spared by an option; to "
+    "explore it, set shared_connections=True"
+)
+NO_RECOVERY = (
+    "a connection that outlives the test was never replaced, so this test and later ones now fail "
+    "even without a fault: connect again after a lost connection. Until then, set "
+    "shared_connections=False"
 )
 CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
 NO_CHILDREN = "on Windows, child processes cannot be killed separately"
@@ -165,10 +170,13 @@ class Explorer:
         if run.trial.target is None:
             self._reruns.is_broken = run.failed and self._reruns.run(None).failed
             self._result.skipped[NOT_REACHED] += 1
-        elif run.failed:
+            return
+        if run.failed:
             self._on_failure(point, run)
         else:
             self._on_pass(point, run.trial)
+        if not self._reruns.recover():
+            self._record(run, describe(run, Cause("no recovery", point.place, NO_RECOVERY)))
 
     def _on_pass(self, point: Point, trial: Trial) -> None:
         survivors = {} if trial.handoffs is None else trial.handoffs.survivors
@@ -185,7 +193,7 @@ class Explorer:
 
     def _on_failure(self, point: Point, run: Run) -> None:
         evidence = self._evidence(run)
-        verdict = decide(evidence.facts())
+        verdict = decide(facts := evidence.facts())
         if verdict in {Verdict.DELAYED, Verdict.NOT_RESTARTABLE}:
             self._skip_failed(point, UNDECIDED[verdict])
             return
@@ -194,7 +202,10 @@ class Explorer:
             causes.append(explain_caller_error(evidence))
         is_note = verdict is Verdict.REPORTED and self._options.allow_publish_errors
         findings = [describe(run, each, is_note) for each in causes]  # a rerun clears the history
-        if not (self._is_certain(evidence, findings) or self._recurs(point, verdict)):
+        is_final = not self._reruns.recover()
+        if is_final and not facts.has_silent_loss:
+            findings = []  # the missing recovery explains the failure
+        if not (is_final or self._is_certain(evidence, findings) or self._recurs(point, verdict)):
             self._skip_failed(point, NOT_REPRODUCED)
         elif verdict is Verdict.TOO_EARLY:
             self._skip_failed(point, UNDECIDED[verdict])

@@ -26,7 +26,7 @@ class Options:
     exclude_queues: Collection[str] = ()
     exclude_faults: Collection[str] = ()
     include_connections: Collection[str] = ()
-    shared_connections: bool = False
+    shared_connections: bool | None = None
     exactly_once: bool = False
     allow_publish_errors: bool = True
     supervised: bool = False

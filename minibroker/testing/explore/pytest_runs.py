@@ -79,7 +79,7 @@ class ItemRunner:
             return False
         self._after = shared_state.capture(first.application.broker)
         shared_state.remove_leftovers(first.application, is_abandoned=False)
-        outliving = [each for each in first.connections if not each.closed]
+        outliving = [each for each in first.application.used if not each.closed]
         lifetimes = (first.application.origin_of(each).lifetime for each in outliving)
         requests: list[Any] = [each.fixture for each in lifetimes if each and each.fixture]
         self._fixtures = {each._fixturedef: each for each in requests}
@@ -148,7 +148,11 @@ class ItemRunner:
 
     @contextmanager
     def _observing(self, trial: Trial, lifetime: Lifetime) -> Iterator[None]:
-        attach = partial(trial.attach, has_test_loop=self._classifier.has_test_loop)
+        def attach(broker: TestBroker) -> None:
+            application = trial.attach(broker)
+            application.has_test_loop = self._classifier.has_test_loop
+            application.is_test_code = self._classifier.is_test_code
+
         if self._shared is not None:
             attach(self._shared)
         creation_listeners.append(attach)

@@ -12,6 +12,8 @@ from .failures import Point
 from .result import Exploration
 from .trial import Trial, Variant
 
+RECOVERY_RUNS = 2
+"""A pool may notice a closed connection only through one failed use, so it gets a second run."""
 KILL_MOMENTS = (0.5, 0.8, 0.3)
 """The fractions of a job's usual time at which to kill it, until one attempt hits the job."""
 
@@ -32,6 +34,7 @@ class Reruns:
         """The start of a progress line, such as "2/7 "."""
         self.is_broken = False
         """Whether the test now fails without a fault, so that no rerun can show anything."""
+        self._needs_recovery = False
 
     def prepare(self, renews_reference: bool) -> Run | None:
         """Repeat the test without a fault, to learn what differs. Return the run if it fails."""
@@ -71,9 +74,31 @@ class Reruns:
         return self._run_once(point, variant, last)
 
     def _run_once(self, point: Point | None, variant: Variant | None, delay: float) -> Run:
+        self.recover()
         trial = Trial(self.reference.options, point, None if point is None else self.reference)
         trial.variant, trial.kill_delay = variant, delay
         return self._run_trial(trial, f"{self.position}{point}" if point else "without a fault")
+
+    def recover(self) -> bool:
+        """Let a pool replace a connection that a fault has closed. Return whether the test passes.
+
+        Otherwise the closed connection would fail the next rerun, or the next test.
+        """
+        if self._needs_recovery:
+            self._needs_recovery = False
+            self.is_broken = all(self.run(None).failed for _ in range(RECOVERY_RUNS))
+        return not self.is_broken
+
+    def _may_have_hit_pool(self, trial: Trial) -> bool:
+        application, usual = trial.application, self.reference.application
+        if application is None or usual is None or trial.returning is None:
+            return False
+        dropped = trial.returning.dropped
+        if any(each.closed for each in (application.used | dropped) & application.older):
+            return True
+        # A pool that has discarded its connection in an earlier run has opened one in this run.
+        has_pool = any(map(usual.is_explored, usual.used & usual.older))
+        return has_pool and any(application.origin_of(it).supervised is None for it in dropped)
 
     def run_control(self, control: Control, case: str) -> Run:
         """Rerun the test without the messages of one queue."""
@@ -85,6 +110,7 @@ class Reruns:
         result, began = self._result, monotonic()
         self._on_progress(description)
         run = self._rerun(trial)
+        self._needs_recovery = self._may_have_hit_pool(trial)
         result.reruns += 1
         result.seconds += monotonic() - began
         result.reconnect_seconds += 0 if trial.returning is None else trial.returning.watch.waited

@@ -13,7 +13,16 @@ from pathlib import Path
 from types import FrameType
 
 from ..consumers.errors import comes_from_client
-from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
+from ..libraries import (
+    APPLICATION_ROLES,
+    Role,
+    Source,
+    callers,
+    module_of,
+    role_of,
+    role_of_module,
+    source_of,
+)
 from ..patches.origins import Origin
 from ..waiting.threads import running_loop
 from .evidence import CallerError
@@ -24,10 +33,9 @@ CONSUMERS = "minibroker.testing.consumers.background"
 TEST_DIRECTORIES = frozenset({"test", "tests"})
 
 
-def is_runner(frame: FrameType) -> bool:
-    """Return whether a frame is in pytest or in one of its plugins."""
-    name = getattr(frame.f_globals.get("__spec__"), "name", None) or module_of(frame)
-    return name.startswith(RUNNER_PACKAGES) or Path(frame.f_code.co_filename).stem == "pytest"
+def is_runner(source: Source) -> bool:
+    """Return whether a module is part of pytest or of one of its plugins."""
+    return source.module.startswith(RUNNER_PACKAGES) or Path(source.file).stem == "pytest"
 
 
 class Classifier:
@@ -62,9 +70,13 @@ class Classifier:
         return None
 
     def _is_test(self, frame: FrameType) -> bool:
-        if role_of(frame) is not Role.USER:
+        return self.is_test_code(source_of(frame))
+
+    def is_test_code(self, source: Source) -> bool:
+        """Return whether a module belongs to the tests, and not to the application."""
+        if role_of_module(source.module) is not Role.USER:
             return False
-        return is_runner(frame) or self._is_test_file(frame.f_code.co_filename)
+        return is_runner(source) or self._is_test_file(source.file)
 
     def has_test_loop(self) -> bool:
         """Return whether the test's event loop can still run after the test function."""

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from ...common.real_time import monotonic
-from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import BaseQueue
 from ...model.queues.entry import ExtendedEntry
@@ -122,8 +121,6 @@ class Trial:
         self.events: list[Event] = []
         self.test_events = 0
         """The number of publishes, deliveries and acks on the test's own connections."""
-        self.connections: set[Connection] = set()
-        """The application's connections that have had such an event."""
         self._counts: Counter[tuple[str, str]] = Counter()
         self.places: Places = Places(None if reference is None else reference.places)
         self.publishes, self.traffic = Publishes(self.places), Traffic()
@@ -156,7 +153,7 @@ class Trial:
 
     # -- brokers
 
-    def attach(self, broker: TestBroker, has_test_loop: Callable[[], bool] = bool) -> None:
+    def attach(self, broker: TestBroker) -> Application:
         """Start observing a broker, and prepare the fault."""
         faults = broker.faults
 
@@ -165,7 +162,6 @@ class Trial:
 
         with faults.lock:
             application = self.applications[broker] = Application(broker, self.options, self.places)
-            application.has_test_loop = has_test_loop
             if self.reference is not None and self.reference.application is not None:
                 application.reply_places |= self.reference.application.reply_places
             self._fault_counts[broker] = faults.count
@@ -183,6 +179,7 @@ class Trial:
                 waiting = faults.at[fault.trigger.kind]
                 waiting.append(fault)
                 self._undo.append(lambda: waiting.remove(fault) if fault in waiting else None)
+        return application
 
     def detach(self) -> None:
         """Stop observing the brokers."""
@@ -281,7 +278,7 @@ class Trial:
     def _on_own_event(
         self, application: Application, case: Case, place: str, queues: list[BaseQueue]
     ) -> None:
-        self.connections.add(case.connection)
+        application.used.add(case.connection)
         number = self.is_active and self._counts[case.kind, place] + 1
         self._counts[case.kind, place] += self.is_active and case.count
         event = Event.of(application, case, place, number)

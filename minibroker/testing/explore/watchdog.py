@@ -12,7 +12,7 @@ from math import inf
 from typing import NoReturn
 
 from ...common.real_time import monotonic
-from ..libraries import APPLICATION_ROLES, role_of
+from ..libraries import APPLICATION_ROLES, role_of, source_of
 from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import Deadline, is_debugged
 from ..waiting.threads import all_stacks
@@ -127,7 +127,9 @@ def format_stacks() -> str:
     found: dict[str, str] = {}
     for name, frames in all_stacks():
         own = [
-            each for each in frames if role_of(each) in APPLICATION_ROLES and not is_runner(each)
+            each
+            for each in frames
+            if role_of(each) in APPLICATION_ROLES and not is_runner(source_of(each))
         ]
         shown = dict.fromkeys([*frames[:1], *own[:MAX_FRAMES]]) if own else ()
         summary = traceback.StackSummary.extract((each, each.f_lineno) for each in shown)

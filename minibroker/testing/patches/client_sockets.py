@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
 
+from ..libraries import APPLICATION_ROLES, Source, callers, role_of, source_of
 from .origins import ConsumerCrashed, Origin, current_origin, current_owner
 
 
@@ -25,6 +27,8 @@ class ClientSocket:
     """The client's end of a connection to a test broker."""
 
     origin: Origin
+    opener: Source | None = None
+    """The code that has connected, for an exploration that starts after that."""
     socket: Callable[[], Any] = lambda: None
     """A weak reference to the socket, if its bytes are counted."""
     sent: int = 0
@@ -76,7 +80,8 @@ def before_connect(port: object) -> ClientSocket | None:
         raise ConsumerCrashed
     if is_abandoned or refuses(origin):
         raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
-    return ClientSocket(origin)
+    frames = (each for each in callers(sys._getframe()) if role_of(each) in APPLICATION_ROLES)
+    return ClientSocket(origin, next(map(source_of, frames), None))
 
 
 def after_connect(client: ClientSocket, port: int, sock: Any) -> None:

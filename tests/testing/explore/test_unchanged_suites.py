@@ -112,20 +112,27 @@ def test_later_tests_find_the_broker_as_the_first_run_left_it(explore_suite, pro
     result.stdout.fnmatch_lines(["4 points explored in 2 tests*"])
 
 
-@pytest.mark.sample("fixture")
+SPARED = "*skipped: the connection outlives the test*shared_connections=True"
+OWN_CHANNEL = "AT_IMPORT.channel = OWN.channel(); yield AT_IMPORT"
+
+
+@pytest.mark.sample("fixture", "the test's own")
 @pytest.mark.parametrize(
-    ("publisher", "summary"),
+    ("publisher", "options", "summary"),
     [
-        ("yield library.Publisher()", "*explored in 2 tests*1 problem found"),
-        ("yield AT_IMPORT", "*skipped: the connection outlives the test*shared_connections=True"),
+        ("yield library.Publisher()", "", "*explored in 2 tests*1 problem found"),
+        ("yield AT_IMPORT", "shared_connections=False", SPARED),
+        (OWN_CHANNEL, "", SPARED),
     ],
-    ids=["fixture", "global"],
+    ids=["fixture", "spared", "the test's own"],
 )
-def test_connection_that_outlives_a_test_never_breaks_a_later_one(
-    explore_suite, publisher, summary
+def test_connection_that_outlives_a_test_does_not_break_a_later_one(
+    explore_suite, publisher, options, summary
 ):
     tests = f"""
     AT_IMPORT, set_ups = library.Publisher(), []
+    OWN = pika.BlockingConnection(pika.ConnectionParameters("localhost"))
+    pytestmark = pytest.mark.broker_explore(always=False, {options})
 
     @pytest.fixture(scope="session")
     def database():
@@ -142,37 +149,50 @@ def test_connection_that_outlives_a_test_never_breaks_a_later_one(
 
     def test_last(publisher):
         assert publisher.channel.queue_declare("orders", passive=True) and set_ups == [1]
+        assert AT_IMPORT.channel.queue_declare("orders", passive=True)
     """
     result = explore_suite(tests, "--minibroker-explore", "-v")
     result.stdout.fnmatch_lines(["*test_last PASSED*", summary])
 
 
-@pytest.mark.full
-def test_global_connection_that_is_replaced_after_a_failure_can_be_explored(
-    explore_suite, pytester
-):
-    pytester.makepyfile(
-        pool="""
-        import library, pika
-        publishers = [library.Publisher()]
+POOL = """
+import library, pika
+idle = [library.Publisher({confirms})]
 
-        def send(queue, body):
-            try:
-                publishers[-1].send(queue, body)
-            except pika.exceptions.AMQPError:
-                publishers.append(library.Publisher())
-                publishers[-1].send(queue, body)
-        """
-    )
+def send(queue, body):
+    try:
+        idle[:] = idle or [library.Publisher({confirms})]
+        idle[0].send(queue, body)
+    except pika.exceptions.AMQPError:
+        {on_error}
+"""
+RETRY = "idle.clear(), send(queue, body)"
+
+
+@pytest.mark.sample("recovers at its next use", "never recovers")
+@pytest.mark.parametrize(
+    ("confirms", "on_error", "problems"),
+    [
+        pytest.param(True, RETRY, [], id="retries"),
+        pytest.param(True, "idle.clear(); raise", [], id="recovers at its next use"),
+        pytest.param(False, RETRY, ["no confirms"], id="no confirms"),
+        pytest.param(True, "raise", ["no recovery", "unproven"], id="never recovers"),
+    ],
+)
+def test_pooled_connection_gets_faults(explore_suite, pytester, confirms, on_error, problems):
+    pytester.makepyfile(pool=POOL.format(confirms=confirms, on_error=on_error))
     tests = """
     import pool
 
-    @pytest.mark.broker_explore(shared_connections=True)
-    def test_it():
+    @pytest.mark.parametrize("repeat", range(2))
+    def test_it(repeat):
         pool.send("orders", b"7")
         assert take("orders") == b"7"
     """
-    explore_suite(tests).stdout.fnmatch_lines(["1. no confirms (orders)", "2 points explored*"])
+    result = explore_suite(tests)
+    found = re.findall(r"(?m)^\d\. (.*) \(orders\)", result.stdout.str())
+    assert (result.ret, found) == (bool(problems), problems)
+    assert "no recovery" in problems or re.search("in 2 tests .*, 0 skipped", result.stdout.str())
 
 
 def test_consumer_thread_that_dies_is_found_and_cannot_disturb_later_runs(explore_suite):
