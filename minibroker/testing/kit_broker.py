@@ -24,6 +24,7 @@ from ..model.vhost import VHost
 from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
+from .celery_pools import reset_celery_pools
 from .closing import close_all
 from .empty_queries import EmptyQueries
 from .faults import Faults
@@ -134,6 +135,8 @@ class TestBroker(Broker, VHostInspector):
         self.plugins = frozenset(require_list("plugins", plugins))
         self._hosted: list[HostedServer] = []
         """The broker's servers that run in background threads."""
+        self._addresses: set[tuple[str, int]] = set()
+        """The hosts and ports at which clients reach it, including redirected ones."""
         clock = ManualClock() if clock is None else clock
         self._ignores_missed_heartbeats = isinstance(clock, ManualClock)
         """Whether clients count as alive regardless of how far the clock jumps."""
@@ -296,6 +299,8 @@ class TestBroker(Broker, VHostInspector):
         addresses = [address for address, *_ in server._server._endpoints]
         self.faults.clients.watch(each[1] for each in addresses if isinstance(each, tuple))
         self._hosted.append(server)
+        if unix is None:
+            self._addresses.add((server.host, server.port))
         return server
 
     @property
@@ -335,7 +340,9 @@ class TestBroker(Broker, VHostInspector):
                 self.set_permissions(user, vhost)
         if parts.user is not None and not self.users.exists(parts.user):
             self._add_url_user(parts.user, parts.password or "", vhost)
-        with redirected(parts.host or "localhost", parts.port or AMQP_PORT, self.port):
+        address = parts.host or "localhost", parts.port or AMQP_PORT
+        self._addresses.add(address)
+        with redirected(*address, self.port):
             yield
 
     def _add_url_user(self, user: str, password: str, vhost: str) -> None:
@@ -503,6 +510,8 @@ class TestBroker(Broker, VHostInspector):
             self._clock_waits.close()
         for server in self._hosted:
             server.close(CLOSE_TIMEOUT)
+        while self._addresses:
+            reset_celery_pools(*self._addresses.pop())
         close_loops(CLOSE_TIMEOUT)
         self.faults.clients.unwatch()
         release(self)

@@ -15,6 +15,7 @@ from ..model.vhost import VHost
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
 from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
+from .celery_pools import reset_celery_pools
 from .consumers import Consumers, VHostClients
 from .empty_queries import names_in
 from .faults import Faults
@@ -437,6 +438,8 @@ class TestVHost(VHostInspector):
             self.broker.delete_vhost(self.name)
             with self.broker._model.lock:
                 self.broker.recorder.forget(self.name)
+        for address in list(self.broker._addresses):
+            reset_celery_pools(*address, self.name)
 
     def __enter__(self) -> Self:
         return self

@@ -15,6 +15,7 @@ from minibroker_client.exceptions import ChannelException, NotFound, ResourceLoc
 
 from ...wire.amqp.spec import QueuePurge
 from ..assertions import Assertions, QueueState, missing_queue_message
+from ..celery_pools import reset_celery_pools
 from ..consumers import Consumers
 from ..formatting import latest_published, section
 from ..kit_broker import TestBroker
@@ -264,6 +265,7 @@ class RealBroker(Assertions):
         Idempotent. Raises `OSError` if the broker is unreachable.
         """
         release(self)
+        reset_celery_pools(self._proxy.host, self._proxy.port)
         self._proxy.clean_up()
         close_loops()
 

@@ -1,0 +1,41 @@
+"""Disconnects Celery applications from a test broker that has closed.
+
+An application caches its connection pool, and so would never read the next test's broker URL.
+Celery resets these caches only after a fork, and has no public call for that.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import Any
+
+from .patches.addresses import LOCAL_HOSTS
+
+
+def reset_celery_pools(host: str, port: int, vhost: str | None = None) -> None:
+    """Discard the connections of each application that has used this address."""
+    if (state := sys.modules.get("celery._state")) is None:
+        return
+    hosts = LOCAL_HOSTS if host in LOCAL_HOSTS else (host,)
+    with suppress(AttributeError):  # a later Celery must not fail tests that do not need this
+        for app in [each for each in state._get_active_apps() if each._pool is not None]:
+            used = app._pool.connection
+            is_on_host = used.hostname in hosts and vhost in {None, used.virtual_host}
+            if is_on_host and (used.port or used.transport.default_port) == port:
+                _reset(app)
+
+
+def _reset(app: Any) -> None:
+    pool, pools = app._pool, sys.modules["kombu.pools"]
+    app._pool = app.amqp._producer_pool = None
+    # Kombu would return the same pools for a later broker on this port.
+    for key in [key for key, each in pools.connections.items() if each is pool]:
+        pools.connections.pop(key)
+        pools.producers.pop(key, None)
+    pool.force_close_all(close_pool=False)
+    if "control" in vars(app):
+        vars(app.control.mailbox).pop("producer_pool", None)
+    rpc = sys.modules.get("celery.backends.rpc")
+    if rpc is not None and isinstance(app._backend, rpc.RPCBackend):
+        app._backend.result_consumer.on_after_fork()
