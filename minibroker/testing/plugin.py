@@ -19,6 +19,7 @@ import pytest
 from . import plugin_fixtures
 from .plugin_fixtures import REAL
 from .plugin_state import (
+    ALLOW_TASK_ERRORS,
     BASELINE,
     CASE,
     EXPLORATION,
@@ -27,6 +28,7 @@ from .plugin_state import (
     IS_RERUN,
     IS_SUPPORTED,
     SHARED,
+    TASK_ERRORS,
     UNRELATED,
     UPDATE_BASELINE,
     is_exploring,
@@ -52,6 +54,7 @@ MARKERS = (
         "...): rerun this test with a realistic failure at each publish, delivery and ack of the "
         "application"
     ),
+    f"{ALLOW_TASK_ERRORS}: exempt this test from {TASK_ERRORS}",
 )
 
 
@@ -165,6 +168,7 @@ def _add_options(parser: pytest.Parser) -> None:
     parser.addini("minibroker_strict", "same as --minibroker-strict", "bool")
     parser.addini("minibroker_clock", "same as --minibroker-clock")
     parser.addini("minibroker_localhost", "same as --minibroker-localhost", "bool")
+    parser.addini(TASK_ERRORS, "fail a test in which a Celery task raises an exception", "bool")
     parser.addini("minibroker_baseline", f"same as {BASELINE}, relative to the root directory")
     parser.addini(
         "minibroker_explore_options",
@@ -270,8 +274,12 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Check the real broker, or start the run-wide redirect, before any test module is imported."""
+    """Apply the options for the whole run, before any test module is imported."""
     config = session.config
+    if config.getini(TASK_ERRORS):
+        from .celery_errors import TaskErrorPlugin  # noqa: PLC0415 -- lazy import
+
+        config.pluginmanager.register(TaskErrorPlugin(config))
     if is_exploring(config):
         _start_exploring(config)
     if _redirects_localhost(config) or is_exploring(config):
