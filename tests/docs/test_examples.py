@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -13,12 +14,17 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from ..support.hanging import disable_watchdog
 from ..support.installed import missing
 from ..support.waiting import TIMEOUT
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))
-PLUGINS = {"minibroker": "minibroker.testing.plugin", "pytest-asyncio": "pytest_asyncio.plugin"}
+PLUGINS = {
+    "minibroker": "minibroker.testing.plugin",
+    "pytest-asyncio": "pytest_asyncio.plugin",
+    "pytest-django": "pytest_django.plugin",
+}
 """The pytest plugin that each of these packages provides."""
 
 
@@ -43,8 +49,8 @@ def check_installed(needed: list[Requirement]) -> None:
         missing(", ".join(absent))
 
 
-def run_tests(folder: Path, *options: str, timeout: float = TIMEOUT) -> str:
-    """Run a project's tests, check that they pass, and return pytest's output."""
+def run_tests(folder: Path, *options: str, timeout: float = TIMEOUT, status: int = 0) -> str:
+    """Run a project's tests, check the exit status, and return pytest's output."""
     needed = requirements(folder)
     check_installed(needed)
     plugins = [f"-p{PLUGINS[each.name]}" for each in needed if each.name in PLUGINS]
@@ -59,14 +65,14 @@ def run_tests(folder: Path, *options: str, timeout: float = TIMEOUT) -> str:
         timeout=timeout,
         check=False,
     )
-    assert done.returncode == 0, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
+    assert done.returncode == status, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
     return done.stdout
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", PROJECTS)
-def test_example_project_tests_pass(name: str) -> None:
-    folder = EXAMPLES / name
+def test_example_project_tests_pass(name: str, tmp_path: Path) -> None:
+    folder = shutil.copytree(EXAMPLES / name, tmp_path / name)
     output = run_tests(folder)
     written = sum(
         len(re.findall(r"^ *(?:async )?def test_", path.read_text(encoding="utf-8"), re.MULTILINE))
@@ -83,6 +89,45 @@ def test_example_project_tests_pass(name: str) -> None:
 def test_idempotent_example_passes_fault_exploration(name: str) -> None:
     output = run_tests(EXAMPLES / name, "--minibroker-explore", timeout=3 * TIMEOUT)
     assert "no problem found" in output
+
+
+@pytest.fixture
+def django_project(tmp_path: Path) -> Path:
+    return shutil.copytree(EXAMPLES / "django-celery", tmp_path / "shop")
+
+
+@pytest.mark.full
+def test_django_example_passes_fault_exploration(django_project: Path) -> None:
+    disable_watchdog()
+    output = run_tests(django_project, "--minibroker-explore", timeout=900)
+    assert re.search("explored in 2 tests .*no problem found, .*0 unproven queues, 0 blind", output)
+
+
+@pytest.mark.integration
+@pytest.mark.sample("no confirms")
+@pytest.mark.parametrize(
+    ("setting", "fault", "cause"),
+    [
+        ("CELERY_BROKER_TRANSPORT_OPTIONS", "lose-publish", "no confirms"),
+        ("CELERY_TASK_ACKS_LATE", "crash-after-ack", "ack before the work"),
+    ],
+    ids=["no confirms", "early ack"],
+)
+def test_django_example_shows_a_missing_setting(django_project, setting, fault, cause) -> None:
+    settings = django_project / "shop/settings.py"
+    settings.write_text(settings.read_text().replace(setting, "UNUSED"))
+    options = f"--minibroker-case={fault}:celery:1", "-ktest_order_gets"
+    output = run_tests(django_project, *options, timeout=3 * TIMEOUT, status=1)
+    assert f"found 1 problem: {cause}" in output
+
+
+def test_django_recipe_is_the_code_of_the_example() -> None:
+    page = (EXAMPLES.parent / "testing/celery.md").read_text(encoding="utf-8")
+    blocks = re.findall(r"(?ms)^```\w+ (\S+)\n(.*?)^```$", page)
+    assert len(blocks) == 4
+    for name, code in blocks:
+        text = (EXAMPLES / "django-celery" / name).read_text(encoding="utf-8")
+        assert " ".join(code.split()) in " ".join(text.split())
 
 
 def test_index_lists_exactly_the_existing_projects() -> None:

@@ -1,25 +1,18 @@
-"""Creates the test database. With pytest-django, this file is not needed."""
+"""Connects Django to each test's broker, and runs a worker on the test database."""
 
-from collections.abc import Iterator
+import sys
 
-import django
 import pytest
-from django.test.utils import (
-    setup_databases,
-    setup_test_environment,
-    teardown_databases,
-    teardown_test_environment,
-)
-
-import shop  # noqa: F401 -- sets DJANGO_SETTINGS_MODULE
-
-django.setup()
+from django.db import connection
 
 
-@pytest.fixture(scope="session", autouse=True)
-def database() -> Iterator[None]:
-    setup_test_environment()
-    databases = setup_databases(verbosity=0, interactive=False)
-    yield
-    teardown_databases(databases, verbosity=0)
-    teardown_test_environment()
+@pytest.fixture(autouse=True)
+def celery_broker(broker_url, monkeypatch):
+    monkeypatch.setenv("CELERY_BROKER_URL", broker_url)  # overrides Django's settings
+
+
+@pytest.fixture
+def worker(transactional_db, broker_process):
+    command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "-c1", "--without-mingle"]
+    database = {"DATABASE_NAME": str(connection.settings_dict["NAME"])}
+    return broker_process(command, env=database, consumes=["celery"])
