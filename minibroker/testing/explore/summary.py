@@ -85,7 +85,7 @@ class Summary:
         queues = {each.subject for each in findings if each.cause == UNPROVEN}
         blind = self._write_blind_tests()
         if queues or blind or not problems:
-            counts += pluralize(queues, "unproven queue"), pluralize(blind, "blind test")
+            counts += pluralize(len(queues), "unproven queue"), pluralize(blind, "blind test")
         return ", ".join(counts)
 
     def _write_blind_tests(self) -> int:
