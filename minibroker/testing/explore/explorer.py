@@ -42,6 +42,10 @@ MISSED_JOB = (
     "take longer, such as 0.2 seconds"
 )
 SURVIVED_CRASH = "the crash could not end the work of {}"
+NO_ACK = (
+    "the test ended before the consumer's ack, so a lost ack and a crash were not explored: call "
+    "settle before the assertions"
+)
 NOT_REACHED = "the event did not occur in the rerun"
 UNDECIDED = {
     Verdict.TOO_EARLY: (
@@ -112,6 +116,7 @@ class Explorer:
         """Rerun the test with each failure. Return whether there was any."""
         result = self._result
         groups = self._similar_points()
+        result.skipped[NO_ACK] += len(self._unacked_places())
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
@@ -138,6 +143,13 @@ class Explorer:
                 else:
                     groups.setdefault((number, label), []).append(point)
         return [groups[key] for key in sorted(groups)]
+
+    def _unacked_places(self) -> set[str]:
+        reference = self._reruns.reference
+        events = [each for each in reference.events if not (each.is_spared or each.auto_ack)]
+        delivered = {each.place for each in events if each.kind == "delivery"}
+        acked = {each.place for each in events if each.kind == "ack"}
+        return (delivered - acked) & set(reference.end.backlog - reference.end.parked)
 
     def _why_omitted(self, event: Event, failure: Failure) -> str:
         if event.is_excluded or self._options.excludes_fault(failure.name):

@@ -167,6 +167,14 @@ def test_broken_code_fails_and_its_correct_twin_passes(explore, name):
 
 
 @integration
+@pytest.mark.parametrize(("ack", "is_listed"), [("None", True), ("message.reject()", False)])
+def test_ack_that_the_test_does_not_wait_for_is_listed_as_skipped(explore, ack, is_listed):
+    tests = served(f"rows.add(order), {ack}", check="pass")
+    result = explore(tests.replace("broker.settle()", "") if is_listed else tests)
+    assert ("1 skipped: the test ended before the consumer's" in result.stdout.str()) == is_listed
+
+
+@integration
 def test_failure_is_a_problem_even_if_no_check_explains_it(explore, monkeypatch):
     monkeypatch.setattr(diagnosis, "CHECKS", ())
     result = explore(served(EARLY_ACK))
