@@ -270,7 +270,9 @@ class Evidence:
     @property
     def settled_input(self) -> Input | None:
         """The input that a consumer had settled before it made the publish that is missing."""
-        return self.trial.traffic.settled_inputs.get(self.place) if self.is_unpublished else None
+        missing = self.reference.publishes.counts() - self.trial.publishes.counts()
+        is_missing = self.is_unpublished or (self.fault == "lose-confirm" and self.place in missing)
+        return self.trial.traffic.settled_inputs.get(self.place) if is_missing else None
 
     @property
     def duplicates(self) -> dict[Message, str]:

@@ -38,7 +38,7 @@ def check(result):
     for outcome, bug, causes in outcomes:
         assert outcome == ("PASSED" if bug == "correct" else "FAILED"), output
         assert bug == "correct" or bug in causes.split(", "), output
-    assert "not explored" not in output
+    assert not re.search("not explored|unknown cause|Note:|blind tests,", output), output
 
 
 @pytest.mark.sample("test_kombu-0")
