@@ -14,7 +14,8 @@ from .result import Exploration
 def properties_of(result: Exploration) -> list[tuple[str, str]]:
     """Return the properties for the test case of an explored test."""
     blind = (("minibroker_blind", queue) for queue in result.blind_to)
-    return [*map(_as_property, result.findings), *blind]
+    obstacle = [("minibroker_not_explored", result.obstacle)] if result.obstacle else []
+    return [*map(_as_property, result.findings), *blind, *obstacle]
 
 
 def _as_property(finding: Finding) -> tuple[str, str]:

@@ -160,7 +160,7 @@ class ExplorationPlugin:
         if result.obstacle != NO_BROKER:
             record = to_record(result, options.pattern_use(), partial(_command, item))
             setattr(call, EXPLORATION, record)
-        first.reports[-1].user_properties += properties_of(result)
+            first.reports[-1].user_properties += properties_of(result)
         return first.reports
 
     def _judge(self, item: pytest.Item, result: Exploration, call: Any) -> None:

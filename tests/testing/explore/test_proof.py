@@ -151,6 +151,7 @@ def test_blind_test_does_not_show_that_a_finding_is_fixed(explore):
 @pytest.mark.parametrize("options", [[], ["-pxdist", "-n2"]], ids=["one process", "xdist"])
 def test_junit_xml_has_a_failure_for_each_unproven_queue(explore, pytester, options):
     tests = suite(NO_EFFECT, SIGHTED, NO_EFFECT | {"name": "mail", "queue": "'mail'"}, always=True)
+    tests += "def test_own_fault(broker): broker.faults.after(publish=1).nack(); send(broker, 7)"
     result = explore(
         tests, "--junitxml=out.xml", *options, option=None, in_subprocess=bool(options)
     )
@@ -160,6 +161,7 @@ def test_junit_xml_has_a_failure_for_each_unproven_queue(explore, pytester, opti
     assert (root.get("failures"), failed.get("name")) == ("1", "unproven[mail]")
     assert "--minibroker-case=control:mail" in failed.find("failure").text
     assert len(root.findall(".//property[@name='minibroker_blind']")) == 2
+    assert len(root.findall(".//property[@name='minibroker_not_explored']")) == 1
 
 
 @integration
