@@ -121,7 +121,10 @@ def _record_state(trial: Trial, application: Application) -> None:
     end.exited = _exited(trial)
     end.errors = trial.new_errors()
     end.has_delayed_message = any(map(has_pending_deadline, application.vhosts()))
-    if trial.returning is not None:
+    if trial.returning is not None and trial.reference is not None:
+        end.was_unfinished |= (
+            end.has_delayed_message and not trial.reference.end.has_delayed_message
+        )
         end.missing = end.missing or trial.returning.missing()
         trial.stop_waiting()
 

@@ -47,6 +47,7 @@ class Returning:
             self._is_awaited,
             self._is_lost,
             lambda queue: self._places.is_generated(self._places.of_queue(queue)),
+            self._is_starting,
         )
         self._faults.reconnects.add(application.channels())
 
@@ -63,6 +64,16 @@ class Returning:
         is_stopped = owner is not None and (owner.is_stopped or owner.has_ended)
         is_done = place in self._unfinished and place in self.served
         return not (is_stopped or is_done) and application.backlog()[place] > 0
+
+    def _is_starting(self) -> bool:
+        application = self._application
+        if (
+            monotonic()
+            > self._faults._downtime.last_refusal + application.options.reconnect_timeout
+        ):
+            return False
+        with self._faults.lock:
+            return bool(set(self._permanent) - set(application.consumer_counts()))
 
     def _is_lost(self, consumer: Consumer, since: float) -> bool:
         owner = self._faults._owner_of(consumer.channel.connection)

@@ -16,7 +16,7 @@ MAX_LISTED, MAX_AFFECTED = 3, 20
 """The items in a list of the summary, and the tests of a problem, unless it is verbose."""
 UNFINISHED = (
     "At {}, the test ended before the redelivery, so it could not notice a duplicate. Wait with "
-    "{}, or shorten the consumer's reconnect delay."
+    "{}, advance the clock past a retry delay, or shorten the consumer's reconnect delay."
 )
 
 

@@ -27,6 +27,8 @@ class Watch:
     """Returns whether to give up on a consumer that has been missing since a `monotonic` time."""
     is_generated: Callable[[BaseQueue], bool]
     """Returns whether a queue's name differs in each run, and perhaps on each connection."""
+    is_starting: Callable[[], bool]
+    """Returns whether a restart may still be delaying a consumer's first subscription."""
     given_up: list[Consumer] = field(default_factory=list)
     waited: float = 0.0
     """The longest time, in seconds, for which a consumer was missing before it returned."""

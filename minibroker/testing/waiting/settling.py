@@ -142,7 +142,8 @@ class Settler:
 
     def _extended(self, deadline: Deadline) -> Deadline:
         """Return a new deadline during a recovery, so that it does not count toward a timeout."""
-        if not self.is_recovering():
+        watch = self.broker.faults.reconnects.watch
+        if watch is None or not (self.is_recovering() or watch.is_starting()):
             return deadline
         return max(Deadline(deadline.seconds), Deadline(None), key=lambda each: each.seconds)
 
@@ -275,7 +276,7 @@ class Settler:
         hint = (
             f"a Celery worker is holding {tasks} until {times[0]} in real time: use "
             "minibroker.testing.celery.follow_clock(app, broker) to make it follow the "
-            "broker's clock"
+            "broker's clock. For a worker in another process, use broker.ignore_unacked(queue)"
         )
         return [hint]
 

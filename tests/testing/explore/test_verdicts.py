@@ -175,6 +175,39 @@ def test_ack_that_the_test_does_not_wait_for_is_listed_as_skipped(explore, ack, 
 
 
 @integration
+def test_pass_with_the_duplicate_still_in_a_delay_queue_is_reported(explore):
+    delay = "rows and send(broker, order, 'later', declare=[], expiration=60)"
+    result = explore(served(f"{delay}, {LATE_ACK}"), "--minibroker-case=lose-ack:orders:1")
+    result.stdout.fnmatch_lines(["At 1 point, the test ended before the redelivery*the clock*"])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("delay", "timeout", "status"), [(3, 30, 0), (60, 0.1, 1)])
+def test_first_subscription_has_the_reconnect_timeout(explore, delay, timeout, status):
+    tests = f"""
+        import shop
+
+        @pytest.mark.broker_explore(reconnect_timeout={timeout}, restart_downtime=0.3)
+        def test_it(broker, request):
+            def start_late():
+                if broker.faults.happened:
+                    shop.try_send(broker, "refused at first", "log")
+                    stop.wait({delay})
+                keep_consuming(broker, rows.add, "orders", stop)
+
+            rows, stop, thread = set(), threading.Event(), threading.Thread(target=start_late)
+            request.addfinalizer(lambda: (stop.set(), thread.join()))
+            send(broker, 7)
+            broker.faults._when_idle.wait()  # the restart
+            thread.start()
+            broker.settle(consumed=["orders"])
+            assert rows == {{7}}
+    """
+    options = "--minibroker-case=restart-after-publish:orders:1", "-ominibroker_timeout=1"
+    assert explore(tests, *options, in_subprocess=True).ret == status
+
+
+@integration
 def test_failure_is_a_problem_even_if_no_check_explains_it(explore, monkeypatch):
     monkeypatch.setattr(diagnosis, "CHECKS", ())
     result = explore(served(EARLY_ACK))
