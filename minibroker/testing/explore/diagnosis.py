@@ -160,12 +160,17 @@ def _stale_tag(evidence: Evidence) -> Cause | None:
 
 def explain_caller_error(evidence: Evidence) -> Cause:
     """Describe a failure that the application has reported to its caller."""
-    reason = "the test noticed the failed publish itself, and not a missing message"
-    if evidence.caller_error is not None:
-        reason = f"the application raised {type(evidence.raised).__name__} to its caller"
     is_publish = evidence.point.failure.kind == "publish"
     advice = "publish again" if is_publish else "reconnect and try again"
-    text = f"{reason}, so this is not a silent loss: check that callers handle it, or {advice}"
+    text = (
+        "the test failed elsewhere than for a silent loss, so the application has noticed the "
+        "failed publish: check below that its caller gets an error, or publish again"
+    )
+    if evidence.caller_error is not None:
+        text = (
+            f"the application raised {type(evidence.raised).__name__} to its caller, so this is "
+            f"not a silent loss: check that callers handle it, or {advice}"
+        )
     trial, application = evidence.trial, evidence.application
     lost = set(map(application.origin_of, trial.returning.dropped if trial.returning else ()))
     if any(each.process for each in lost - trial.reconnected):
@@ -247,6 +252,8 @@ def _temporary_queue(evidence: Evidence) -> Cause | None:
         "exclude_queues if it may lose messages"
     )
     if evidence.application.is_for_replies(queue):
+        if evidence.duplicates and isinstance(evidence.raised, AssertionError):
+            return None  # the repeated request has been answered
         text = (
             f"the reply queue {queue.name!r} was deleted with its connection, and the call "
             "received neither its reply nor an error: fail or repeat the pending calls "
@@ -273,7 +280,7 @@ def _auto_ack(evidence: Evidence) -> Cause | None:
 def _ack_before(evidence: Evidence, name: str, place: str) -> Cause:
     how = "ack as the last step of the work, also if a thread or task does that work"
     if evidence.is_celery_task:
-        how = "set task_acks_late = True, and make the task idempotent"
+        how = "set task_acks_late = True, with task_reject_on_worker_lost, and make it idempotent"
     text = f"{name} was acked before its work was done, so it was not redelivered: {how}"
     return evidence.of_consumer(EARLY_ACK, place, text)
 
@@ -317,7 +324,8 @@ def _ignored_nack(evidence: Evidence) -> Cause | None:
         return None
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
-        "and retry after a nack or a lost connection, or report the failure to the caller"
+        "and retry after a nack or a lost connection, or report the failure to the caller. If the "
+        "application does report it, let the test assert that result first, on a line of its own"
     )
     return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
 
