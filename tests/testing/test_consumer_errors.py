@@ -285,8 +285,8 @@ def test_a_consumer_stops_before_its_environment_is_restored(pytester):
             with pika.BlockingConnection(pika.URLParameters(os.environ["SHOP_URL"])) as connection:
                 channel = connection.channel()
                 channel.queue_declare("orders", durable=True)
-                channel.basic_consume("orders", print)
                 try:
+                    channel.basic_consume("orders", print)
                     channel.start_consuming()
                 finally:
                     at_exit.append("SHOP_URL" in os.environ)
