@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tomllib
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 
@@ -21,9 +22,19 @@ def uses_internal_names() -> None:
     pytest.skip("uses internal names")
 
 
+@cache
+def omitted_in(release: str) -> tuple[str, ...]:
+    listed = tomllib.loads(DIFFERENCES.read_text(encoding="utf-8"))[release]
+    return tuple(f"tests/{test}" for reasons in listed.values() for test in reasons)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a module that is listed as a whole."""
+    return collection_path.as_posix().endswith(omitted_in(config.option.release)) or None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    listed = tomllib.loads(DIFFERENCES.read_text(encoding="utf-8"))[config.option.release]
-    omitted = tuple(f"tests/{test}" for reasons in listed.values() for test in reasons)
+    omitted = omitted_in(config.option.release)
     items[:] = [
         each
         for each in items
