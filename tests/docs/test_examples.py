@@ -103,8 +103,7 @@ def test_django_example_passes_fault_exploration(django_project: Path) -> None:
     assert re.search("explored in 2 tests .*no problem found, .*0 unproven queues, 0 blind", output)
 
 
-@pytest.mark.integration
-@pytest.mark.sample("no confirms")
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("setting", "fault", "cause"),
     [

@@ -93,6 +93,7 @@ def test_application_reaches_the_broker_of_each_test(run):
     run(TWO_TESTS).assert_outcomes(passed=7)
 
 
+@pytest.mark.sample("process")
 @pytest.mark.parametrize("start", [THREAD, PROCESS], ids=["thread", "process"])
 def test_option_fails_only_a_test_whose_task_fails_for_good(run, start):
     result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, OPTION, "-ominibroker_timeout=30")

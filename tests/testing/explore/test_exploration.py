@@ -653,6 +653,7 @@ class TestDeadline:
             ["*transient message", "*did not finish within*", "*Stacks*", "*Event().wait()"]
         )
 
+    @pytest.mark.full
     def test_timeout_does_not_hide_the_other_faults_of_its_queue(self, explore):
         tests = """
             from minibroker_client.exceptions import ConnectionException, MessageNacked

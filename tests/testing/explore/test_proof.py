@@ -80,6 +80,7 @@ SUITES = {
 
 
 @integration
+@pytest.mark.sample("only no effect", "no effect first", "generated names", "unrepeatable")
 @pytest.mark.parametrize("name", SUITES)
 def test_queue_is_judged_over_the_whole_run(explore, name):
     tests, unproven, blind = SUITES[name]
@@ -126,6 +127,7 @@ def test_unproven_queue_is_a_note_in_a_partial_run(explore, option):
 
 
 @integration
+@pytest.mark.sample("fixed name")
 @pytest.mark.parametrize("queue", [{}, GENERATED], ids=["fixed name", "generated name"])
 def test_baseline_accepts_an_unproven_queue_until_a_test_proves_it(explore, pytester, queue):
     blind, proven = suite(NO_EFFECT | queue), suite(NO_EFFECT | queue, SIGHTED | queue)
@@ -148,6 +150,7 @@ def test_blind_test_does_not_show_that_a_finding_is_fixed(explore):
 
 
 @integration
+@pytest.mark.sample("one process")
 @pytest.mark.parametrize("options", [[], ["-pxdist", "-n2"]], ids=["one process", "xdist"])
 def test_junit_xml_has_a_failure_for_each_unproven_queue(explore, pytester, options):
     tests = suite(NO_EFFECT, SIGHTED, NO_EFFECT | {"name": "mail", "queue": "'mail'"}, always=True)
@@ -164,7 +167,7 @@ def test_junit_xml_has_a_failure_for_each_unproven_queue(explore, pytester, opti
     assert len(root.findall(".//property[@name='minibroker_not_explored']")) == 1
 
 
-@integration
+@pytest.mark.full
 def test_control_ends_a_test_that_cannot_be_interrupted_and_starts_no_debugger(explore):
     tests = """
         @pytest.mark.broker_explore(rerun_timeout=2)
