@@ -28,7 +28,7 @@ from .consumer import Consumer
 from .producer import Producer
 from .simple import SimpleBase
 from .transport.base import Delivery
-from .workers.execution import Failure
+from .workers.failures import Failure
 from .workers.jobs import Jobs
 from .workers.outcomes import Outcome
 from .workers.scheduling import Job
@@ -231,7 +231,7 @@ def _failed_attempt(method: Method) -> Method:
         span.set_status(StatusCode.ERROR, name)
         span.set_attribute("error.type", name)
         with suppress(Exception):  # the application's `__str__` has a bug
-            span.record_exception(failure.exception)
+            span.record_exception(failure.for_logging)
         await method(outcome, failure)
 
     return report

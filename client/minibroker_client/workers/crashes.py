@@ -154,7 +154,7 @@ class CrashRecords:
     async def _open(self, session: Session) -> Channel:
         async with self._lock:
             if self._channel is None or self._channel.closed:
-                if await session.publisher() is session:  # an alarm would block its acks
+                if await session.publisher() is session.pool:  # an alarm would block its acks
                     raise ConnectionRefusedError("publishing to it requires a second connection")
                 await session.dialect.declare_crash_queue(self._name)
                 self._channel = await session.connection.channel(confirm=False)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import islice
 from math import inf
@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 
 from ..queue import Queue
 from ..support.queue_arguments import milliseconds
+from .failures import ErrorClasses, ErrorRules
 from .models import Model
 
 Delay: TypeAlias = float | timedelta
-ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 MAX_DELAYS = 100
 """The maximum length of `backoff`. Each different delay needs a queue."""
 NO_GENERATORS = (
@@ -35,16 +35,15 @@ class Handler:
     retries: int
     delays: tuple[int, ...]
     """The delay before each retry, in milliseconds. The last one repeats."""
-    timeout: float | None = None
+    timeout: float | None
     """The time limit of one attempt, in seconds."""
-    concurrency: int | None = None
-    """The handler's own limit, or `None` if only the worker's limit applies."""
+    concurrency: int
+    """The handler's own limit, or else the worker's."""
     max_crashes: int | None = None
     """How many runs of a redelivered message may end with a dead worker or a lost lease."""
     model: Model | None = None
     """The validator of a typed body."""
-    raises: ErrorClasses = ()
-    """The exceptions that are an ordinary answer to a call."""
+    errors: ErrorRules = field(default_factory=ErrorRules)
     compression: str | None = None
     """The codec for replies."""
 

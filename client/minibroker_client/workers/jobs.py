@@ -13,7 +13,8 @@ from minibroker.common.worker_headers import EARLIER_DELIVERIES
 from ..exceptions import AccessRefused, DoNotRetry, LeaseLost, WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import GRACE, POLL_INTERVAL, RETRY_INTERVAL, logger
-from .execution import Executor, Failure, Success
+from .execution import Executor, Success
+from .failures import Failure
 from .outcomes import REJECTIONS, Outcome
 from .pipeline import Pipeline
 from .policy import Action, Failed, Redelivered, Released
@@ -187,7 +188,7 @@ class Jobs:
         _check_lease(job)
         if job.message._state == "REQUEUED":  # a retry would duplicate it
             logger.warning(
-                "the handler requeued %s and then failed", str(job), exc_info=failure.exception
+                "the handler requeued %s and then failed", str(job), exc_info=failure.for_logging
             )
             return
         outcome = Outcome(job)

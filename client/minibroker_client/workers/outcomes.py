@@ -31,7 +31,7 @@ from ..serialization import registry
 from ..support.message_groups import DEDUPLICATION_HEADER
 from ..support.sqs_arguments import DELAY_HEADER
 from .common import logger
-from .execution import Failure
+from .failures import Failure
 from .models import to_plain
 from .scheduling import Job
 
@@ -134,7 +134,7 @@ class Outcome:
         queue, attempt = self._queues.dead_letters, self._attempt
         logger.error(
             "attempt %d failed for %s, moving it to %r", attempt, str(self._job), queue,
-            exc_info=failure.exception,
+            exc_info=failure.for_logging,
         )  # fmt: skip
         details = {
             ATTEMPTS: attempt,

@@ -76,7 +76,7 @@ class Pipeline:
         if self._scheduler.held(step):
             return True
         try:
-            declared = await session.declare(step.handler.queue, passive=True)
+            declared = await session.pool.declare(step.handler.queue, passive=True)
         except ChannelException:
             return False
         return bool(declared.message_count or self._scheduler.held(step))

@@ -71,7 +71,7 @@ class HandlerQueues:
 
     async def declare(self, session: Session) -> str:
         """Declare the queues that the handler needs at first, and return the work queue's name."""
-        await declare_work_queue(session, self.handler.queue, self.handler.definition)
+        await declare_work_queue(session.pool, self.handler.queue, self.handler.definition)
         await self._inspect_work_queue(session)
         if not self._is_temporary:  # each start of a `Broadcast` handler would leave queues behind
             await self.declare_failure_queues(session)
@@ -135,9 +135,9 @@ class HandlerQueues:
     async def _declare_dead_letter_queue(self, session: Session) -> None:
         name, arguments = self.dead_letters, self._dead_letter_arguments
         try:
-            declared = await ensure_queue(session, name, arguments)
+            declared = await ensure_queue(session.pool, name, arguments)
         except NotSupported:  # the backend does not count deliveries
-            await ensure_queue(session, name, QUORUM)
+            await ensure_queue(session.pool, name, QUORUM)
             return
         count = declared and declared.message_count
         if isinstance(count, UnknownCount) and count.is_missing:
@@ -168,24 +168,24 @@ class HandlerQueues:
         name, expiry = self._plain_delay_queue(delay)
         is_bounded = str((self._settings or {}).get("x-overflow")).startswith("reject-publish")
         if self._is_temporary and not is_bounded:  # a retry must not wait for it forever
-            await ensure_queue(session, name, expiry)
+            await ensure_queue(session.pool, name, expiry)
             return name
         reliable = expiry | DELAY_QUEUE
         if priority:
             with suppress(AccessRefused, PreconditionFailed):
-                await ensure_queue(session, f"{name}.p{priority}", reliable)
+                await ensure_queue(session.pool, f"{name}.p{priority}", reliable)
                 return f"{name}.p{priority}"
         try:
-            if await ensure_queue(session, name, reliable):
+            if await ensure_queue(session.pool, name, reliable):
                 return name
             existing = await session.dialect.read_settings(name, expiry)
             if existing == expiry:  # from an earlier release; its messages still expire
-                await ensure_queue(session, f"{name}.quorum", reliable)
+                await ensure_queue(session.pool, f"{name}.quorum", reliable)
                 return f"{name}.quorum"
             if not is_bounded or AT_LEAST_ONCE.items() <= (existing or {}).items():
                 return name
         except (AccessRefused, PreconditionFailed):
-            await ensure_queue(session, name, expiry)
+            await ensure_queue(session.pool, name, expiry)
         self.warn_once(
             f"queue {name!r} loses a retry if {self.handler.queue!r} is full when the delay ends. "
             f"Declare it with the arguments {reliable}"
@@ -199,7 +199,7 @@ async def _settings_of(session: Session, queue: Queue) -> dict[str, Any] | None:
     if not queue.no_declare or flags:
         return given
     with suppress(ChannelException):  # the broker has not compared this definition
-        await session.declare(queue.name, passive=True)
+        await session.pool.declare(queue.name, passive=True)
         if (actual := await session.dialect.read_settings(queue.name, given)) is not None:
             return actual
     return given or None

@@ -8,94 +8,70 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
-from functools import cached_property
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, TypeAlias
 
-from ..aio.async_channel import Channel
 from ..aio.async_connection import Connection
 from ..aio.connecting import prepare_connection
 from ..aio.shells.sockets import SocketShell
-from ..exceptions import AccessRefused, LeaseLost
+from ..exceptions import LeaseLost
 from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..settings.entry_points import WORKER
 from ..settings.parameters import Parameters
 from ..settings.records import Errback, RetrySettings
-from ..transport.base import Declared, EmbeddedBroker
+from ..transport.base import EmbeddedBroker
+from .channel_pool import ChannelPool
 from .common import logger
-from .dialects import Dialect, dialect_for
+from .dialects import dialect_for
 
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
-MAX_POOLED_CHANNELS = 32
 
 
 class Session:
-    """One connection, with a pool of confirm channels for publishes and declarations."""
+    """One connection with its channel pool and dialect. A consumer has a second one to publish."""
 
     def __init__(self, connection: Connection, last_outage: float = 0) -> None:
-        self.connection = connection
+        self.connection, self.pool = connection, ChannelPool(connection)
+        self.dialect = dialect_for(self.pool, connection._shell, connection._urls)
         self.last_outage = last_outage
         """The Unix time at which the broker was last found down, which is no job's fault."""
         connection._on_lease_lost = _log_lost_lease
         self.consumes = False
         """Whether the connection carries acks, which a blocked publish must not hold up."""
-        self._publisher: Session | None = None
+        self._publisher: ChannelPool | None = None
         self._opening_publisher = asyncio.Lock()
-        self._idle: list[Channel] = []
-        self._limit = asyncio.Semaphore(MAX_POOLED_CHANNELS)
-
-    @asynccontextmanager
-    async def channel(self) -> AsyncIterator[Channel]:
-        """Lend a channel to one task, so that a channel error cannot fail another task's call."""
-        async with self._limit:
-            while self._idle and self._idle[-1].closed:
-                self._idle.pop()
-            channel = self._idle.pop() if self._idle else await self.connection.channel()
-            try:
-                yield channel
-            finally:
-                self._idle.append(channel)
-
-    @cached_property
-    def dialect(self) -> Dialect:
-        """The operations and limits of the broker or backend."""
-        return dialect_for(self)
 
     @property
     def blocked(self) -> str | None:
         """The reason why the broker is blocking this session's publishes, if it is."""
-        return (self._publisher or self).connection._shell.blocked
+        return (self._publisher or self.pool).connection._shell.blocked
 
-    async def declare(self, queue: str, **options: Any) -> Declared:
-        """Declare a queue on a pooled channel."""
-        async with self.channel() as channel:
-            return (await channel.declare_queue(queue, **options)).declared
-
-    async def publisher(self) -> Session:
-        """Return the session to publish on.
+    async def publisher(self) -> ChannelPool:
+        """Return the pool to publish on.
 
         During a resource alarm, a broker stops reading from a socket after its first publish. A
         consumer therefore publishes on a second connection, so that its acks can end the alarm.
         """
         if not self.consumes:
-            return self
+            return self.pool
         async with self._opening_publisher:
             is_open = self._publisher is not None and self._publisher.connection.connected
             if self.connection.connected and not is_open:
                 self._publisher = await self._open_publisher()
         if self._publisher is None or not self.connection.connected:
             await self.close()
-            return self
+            return self.pool
         return self._publisher
 
-    async def _open_publisher(self) -> Session:
+    async def _open_publisher(self) -> ChannelPool:
         first = self.connection
         if not isinstance(first._shell, SocketShell):
-            return Session(first)  # blocked publishes must not use up the channels for declarations
+            # Blocked publishes must not use up the channels for declarations.
+            return ChannelPool(first)
         # Another failover URL may lead to a broker that does not have the same queues.
-        second = Session(Connection([first._urls[0]], first.options, False, None))
+        second = ChannelPool(Connection([first._urls[0]], first.options, False, None))
         try:
             await second.connection._attempt(None)
             self._publisher = second  # `close` must find it if this task is cancelled
@@ -104,27 +80,17 @@ class Session:
         except TRANSPORT_ERRORS as error:  # such as a limit on connections or channels
             logger.warning("cannot open a second connection for publishing: %s", error)
             if self._publisher is second:
-                await second.close()
-            return self
+                await _close(second.connection)
+            return self.pool
 
     async def close(self) -> None:
         """Close the connections. If this is cancelled, stop waiting for the broker."""
-        connections = {each.connection for each in (self, self._publisher) if each is not None}
+        connections = {each.connection for each in (self.pool, self._publisher) if each}
         await asyncio.gather(*map(_close, connections))
 
-    async def raise_if_missing(self, queue: str) -> None:
-        """Raise `NotFound` if a queue does not exist."""
-        with suppress(AccessRefused):  # the user may only publish
-            await self.declare(queue, passive=True)
-
     async def send(self, queue: str, body: Any, **options: Any) -> None:
-        """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
-
-        Where a Kombu program's queue would look missing, that requires `mandatory=True`.
-        """
-        options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
-        async with (await self.publisher()).channel() as channel:
-            await channel.default_exchange.publish(body, queue, **options)
+        """Publish to a queue as `ChannelPool.send` does, without holding up acks."""
+        await (await self.publisher()).send(queue, body, **options)
 
 
 def memory_broker_name(url: Parameters) -> str | None:

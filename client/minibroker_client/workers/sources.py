@@ -193,7 +193,7 @@ class Source:
             if (await asyncio.wait([until], timeout=interval))[0]:
                 return
             with suppress(AccessRefused):
-                is_unused = not (await session.declare(name, passive=True)).consumer_count
+                is_unused = not (await session.pool.declare(name, passive=True)).consumer_count
                 is_due = self.queues.is_quorum and not rounds % QUORUM_KEEPALIVE_ROUNDS
                 if is_due and is_unused and (message := await channel.get(name)):
                     self._jobs.hand_back(Job(self, session, message, self._loop.time()))

@@ -16,6 +16,7 @@ from . import signals
 from .common import first_of, is_child_process, logger
 from .execution import Executor
 from .execution.local import LocalExecutor
+from .failures import ErrorRules
 from .handlers import (
     NO_GENERATORS,
     Delay,
@@ -180,7 +181,8 @@ class BaseWorker:
             is_async = iscoroutinefunction(function)
             self._handlers[name] = Handler(
                 function, is_async, pass_message, name, definition, retries, delays,
-                seconds, concurrency, max_crashes, model_of(body_type), expected, compression,
+                seconds, concurrency or self._concurrency, max_crashes, model_of(body_type),
+                ErrorRules(expected), compression,
             )  # fmt: skip
             return function
 

@@ -6,20 +6,21 @@ Each session has one `Dialect`. The base class is that of RabbitMQ, which a Mini
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
+from typing import Any
 
+from ...aio.shells.base import Shell
+from ...settings.parameters import Parameters
+from ..channel_pool import ChannelPool
 from .backends import BackendDialect
 from .data_directory import DirectoryDialect, is_data_directory
 from .rabbitmq import Dialect
 
-if TYPE_CHECKING:
-    from ..sessions import Session
-
 __all__ = ["Dialect", "dialect_for"]
 
 
-def dialect_for(session: Session) -> Dialect:
-    """Create the dialect of a session's connection."""
-    if session.connection._shell.is_backend:
-        return BackendDialect(session)
-    return (DirectoryDialect if is_data_directory(session.connection._urls) else Dialect)(session)
+def dialect_for(pool: ChannelPool, shell: Shell[Any], urls: Sequence[Parameters]) -> Dialect:
+    """Create the dialect of a connection to the first of `urls`."""
+    if shell.is_backend:
+        return BackendDialect(pool, shell, urls[0])
+    return (DirectoryDialect if is_data_directory(urls) else Dialect)(pool, shell, urls[0])

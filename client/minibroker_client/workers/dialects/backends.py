@@ -17,7 +17,7 @@ from .rabbitmq import Dialect, Step
 if TYPE_CHECKING:
     from ...aio.shells.threaded import ThreadedShell
     from ...transport.base import Declared
-    from ..rpc.sending import Outgoing
+    from ..outgoing import Outgoing
 
 NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
 """The backends that reject a message if another client has just deleted its queue."""
@@ -41,7 +41,7 @@ class BackendDialect(Dialect):
 
     @property
     def _scheme(self) -> str:
-        return self._session.connection._urls[0].transport
+        return self._url.transport
 
     async def before_reconnect(self) -> None:
         """Pause after a forbidden receive, because every attempt makes billed requests."""
@@ -69,7 +69,7 @@ class BackendDialect(Dialect):
     async def drain_delay_queue(self, name: str, arguments: dict[str, Any]) -> None:
         """Let consumers check an earlier release's delay queue, but rarely while it is empty."""
         if await self._backend.is_provisioned(name):
-            await ensure_queue(self._session, name, arguments)  # only in this process
+            await ensure_queue(self._pool, name, arguments)  # only in this process
         await self._backend.mark_draining(name)
 
     def is_missing(self, queue: str) -> bool:
@@ -95,13 +95,13 @@ class BackendDialect(Dialect):
     async def _detect_deleted_queue(self, queue: str) -> None:
         """Raise `NotFound` if the backend would confirm a message for a just deleted queue."""
         if not (self._scheme in NACKING_BACKENDS or self._shell.has_implicit_queues):
-            await self._session.raise_if_missing(queue)
+            await self._pool.raise_if_missing(queue)
 
     async def send_delayed(self, outgoing: Outgoing, declare: Step) -> None:
         """Publish a message with the backend's own delay, which is in whole seconds."""
         options = outgoing.options | {"delay_seconds": math.ceil(outgoing.delay / 1000)}
         try:
-            await self._session.send(outgoing.queue, outgoing.body, **options)
+            await self._pool.send(outgoing.queue, outgoing.body, **options)
         except MessageNacked as error:
             error.add_note("A delay must be shorter than the retention period of the queue.")
             raise
@@ -113,7 +113,7 @@ class BackendDialect(Dialect):
                 "an RpcClient must create a queue for its replies, which create=False and "
                 "predefined_queues do not allow. Use `send`, or let this client create queues"
             )
-        await self._session.declare(name, exclusive=True)
+        await self._pool.declare(name, exclusive=True)
 
     async def survives_outages(self, queue: str) -> bool:
         """Return `True`, because all queues are stored like the reply queue, which has survived."""

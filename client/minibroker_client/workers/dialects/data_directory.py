@@ -17,7 +17,7 @@ class DirectoryDialect(Dialect):
 
     def was_outage(self) -> bool:
         """Return whether the broker has ended, which is the only cause without heartbeats."""
-        return not self._session.connection._urls[0].heartbeat or super().was_outage()
+        return not self._url.heartbeat or super().was_outage()
 
     def _max_timer_delay(self) -> int:
         """Allow for an older broker process, which has timers but does not announce them."""

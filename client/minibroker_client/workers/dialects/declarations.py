@@ -11,7 +11,7 @@ from .reply_texts import current_setting
 if TYPE_CHECKING:
     from ...queue import Queue
     from ...transport.base import Declared
-    from ..sessions import Session
+    from ..channel_pool import ChannelPool
 
 QUORUM = {"x-queue-type": "quorum"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
@@ -23,13 +23,13 @@ DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
 """The arguments of a delay queue that loses nothing, and that an operator can inspect."""
 
 
-async def declare_work_queue(session: Session, name: str, definition: Queue | None) -> None:
+async def declare_work_queue(pool: ChannelPool, name: str, definition: Queue | None) -> None:
     """Declare a queue from its definition. Without one, accept any existing queue of that name."""
     if definition is None:
-        await ensure_queue(session, name, {})
+        await ensure_queue(pool, name, {})
     elif not definition.no_declare:
         try:
-            await _declare_with_bindings(session, definition, {})
+            await _declare_with_bindings(pool, definition, {})
         except PreconditionFailed as error:
             if current_setting(error) != (DELIVERY_LIMIT, NO_DELIVERY_LIMIT[DELIVERY_LIMIT]):
                 error.add_note(
@@ -38,31 +38,31 @@ async def declare_work_queue(session: Session, name: str, definition: Queue | No
                 )
                 raise
             # It is another handler's dead-letter queue.
-            await _declare_with_bindings(session, definition, NO_DELIVERY_LIMIT)
+            await _declare_with_bindings(pool, definition, NO_DELIVERY_LIMIT)
 
 
-async def ensure_queue(session: Session, name: str, arguments: dict[str, Any]) -> Declared | None:
+async def ensure_queue(pool: ChannelPool, name: str, arguments: dict[str, Any]) -> Declared | None:
     """Declare a durable queue, or accept an existing one that an operator has configured.
 
     Returns the broker's reply, or `None` if the queue is not known to have these arguments.
     """
     try:
-        return await session.declare(name, durable=True, arguments=arguments)
+        return await pool.declare(name, durable=True, arguments=arguments)
     except (AccessRefused, PreconditionFailed) as error:
         try:
-            await session.declare(name, passive=True)
+            await pool.declare(name, passive=True)
         except NotFound:
             raise error from None
         return None
 
 
-async def _declare_with_bindings(session: Session, queue: Queue, defaults: dict[str, Any]) -> None:
-    await session.declare(
+async def _declare_with_bindings(pool: ChannelPool, queue: Queue, defaults: dict[str, Any]) -> None:
+    await pool.declare(
         queue.name, durable=queue.durable, exclusive=queue.exclusive,
         auto_delete=queue.auto_delete, arguments=defaults | (queue._arguments() or {}),
     )  # fmt: skip
     own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
-    async with session.channel() as channel:
+    async with pool.channel() as channel:
         for each in (own, *queue.bindings):
             exchange = each.exchange
             if exchange is None or not exchange.name:

@@ -32,7 +32,7 @@ from ..common import logger
 from .declarations import DELAY_QUEUE
 
 if TYPE_CHECKING:
-    from ..sessions import Session
+    from ..channel_pool import ChannelPool
 
 MAX_DELAY = timedelta(milliseconds=MAX_JOB_DELAY)
 
@@ -64,8 +64,8 @@ def stages_of(delay: int) -> list[str]:
 class DelayStages:
     """The delay queues of one work queue, which are declared as messages require them."""
 
-    def __init__(self, session: Session, queue: str, max_timer_delay: int) -> None:
-        self._session, self._queue, self._max_timer_delay = session, queue, max_timer_delay
+    def __init__(self, pool: ChannelPool, queue: str, max_timer_delay: int) -> None:
+        self._pool, self._queue, self._max_timer_delay = pool, queue, max_timer_delay
         self._declared: set[str] = set()
 
     async def send(self, delay: int, body: Any, options: dict[str, Any]) -> None:
@@ -91,11 +91,9 @@ class DelayStages:
             options = {**options, "headers": headers, "mandatory": False}
         route = [TIMER if held else START, *stages_of(delay - held), DUE]
         try:
-            async with self._session.channel() as channel:
+            async with self._pool.channel() as channel:
                 await self._bind(channel, prefix, route)
-            await self._session.send(
-                ".".join(route), body, exchange=f"{prefix}.{route[0]}", **options
-            )
+            await self._pool.send(".".join(route), body, exchange=f"{prefix}.{route[0]}", **options)
         except AccessRefused as error:
             error.add_note(
                 f"A delay requires the configure, write and read permissions for '{prefix}.*'."

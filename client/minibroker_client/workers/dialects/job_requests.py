@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
 from minibroker.common.worker_headers import FEATURES, JOB_REQUESTS
 from minibroker.errors import MiniBrokerError
@@ -12,6 +12,7 @@ from minibroker.model.jobs import job_features
 from minibroker.wire.amqp import spec
 from minibroker.wire.job_pages import ListedJob, unpack_page
 
+from ...aio.shells.base import Shell
 from ...aio.shells.local import LocalShell
 from ...aio.shells.sockets import SocketShell
 from ...exceptions import ConnectionLost, NotSupported
@@ -21,27 +22,25 @@ from ..execution.threads import DaemonExecutor
 if TYPE_CHECKING:
     from minibroker.broker.broker import Broker
 
-    from ..sessions import Session
+    from ..channel_pool import ChannelPool
 
 T = TypeVar("T")
 Page: TypeAlias = tuple[list[ListedJob], str | None]
 """Jobs, and the start of the next page if there is one."""
 
 
-def announced_features(session: Session) -> list[str]:
-    """Return the features of a session's broker. RabbitMQ and backends have none."""
-    shell = session.connection._shell
+def announced_features(shell: Shell[Any]) -> list[str]:
+    """Return the features of a broker. RabbitMQ and backends have none."""
     if isinstance(shell, LocalShell):
         return job_features(shell._inner.inner.vhost.broker).split()
     server = shell.protocol.server_properties if isinstance(shell, SocketShell) else {}
     return str(server.get(FEATURES, "")).split()
 
 
-def job_requests(session: Session) -> LocalJobs | ServerJobs:
-    """Return the job requests of a session's broker. Raises `NotSupported` if it has none."""
-    shell = session.connection._shell
-    if JOB_REQUESTS in announced_features(session):
-        return LocalJobs(shell) if isinstance(shell, LocalShell) else ServerJobs(session)
+def job_requests(pool: ChannelPool, shell: Shell[Any], scheme: str) -> LocalJobs | ServerJobs:
+    """Return the job requests of a broker. Raises `NotSupported` if it has none."""
+    if JOB_REQUESTS in announced_features(shell):
+        return LocalJobs(shell) if isinstance(shell, LocalShell) else ServerJobs(pool)
     if isinstance(shell, SocketShell):
         server = shell.protocol.server_properties
         information = str(server.get("information")).partition(",")[0]
@@ -49,7 +48,7 @@ def job_requests(session: Session) -> LocalJobs | ServerJobs:
         name = information if is_older else f"{server.get('product')} {server.get('version')}"
         advice = "Upgrade the broker" if is_older else "That requires MiniBroker"
     else:
-        name = f"the backend {session.connection._urls[0].transport}://"
+        name = f"the backend {scheme}://"
         advice = "That requires a file: or memory:// URL, or a MiniBroker server"
     raise NotSupported(
         f"{name} cannot list or cancel jobs. {advice}. Otherwise, store the IDs of cancelled jobs "
@@ -60,18 +59,18 @@ def job_requests(session: Session) -> LocalJobs | ServerJobs:
 class ServerJobs:
     """The job requests to a server, or to the broker process of a shared data directory."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, pool: ChannelPool) -> None:
+        self._pool = pool
 
     async def cancel(self, queue: str, message_id: str) -> bool:
         """Remove a waiting job, and return whether that has prevented it from running."""
-        async with self._session.channel() as channel:
+        async with self._pool.channel() as channel:
             reply: spec.JobsCancelOk = await channel._call(spec.JobsCancel(queue, message_id))
         return reply.cancelled
 
     async def page(self, queue: str, count: int, after: str | None) -> Page:
         """Return up to `count` delayed jobs."""
-        async with self._session.channel() as channel:
+        async with self._pool.channel() as channel:
             reply = await channel._call(spec.JobsList(queue, count, (after or "").encode()))
         return unpack_page(reply.data)
 

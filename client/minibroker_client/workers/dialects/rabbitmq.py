@@ -22,13 +22,15 @@ from ...support.reply_texts import is_queue_unavailable
 from ..common import RETRY_INTERVAL
 from .declarations import DELIVERY_LIMIT, QUEUE_TYPE, ensure_queue
 from .delay_stages import DelayStages
-from .job_requests import announced_features
+from .job_requests import LocalJobs, ServerJobs, announced_features, job_requests
 from .reply_texts import current_setting, is_shutdown
 
 if TYPE_CHECKING:
+    from ...aio.shells.base import Shell
+    from ...settings.parameters import Parameters
     from ...transport.base import Declared
-    from ..rpc.sending import Outgoing
-    from ..sessions import Session
+    from ..channel_pool import ChannelPool
+    from ..outgoing import Outgoing
 
 Step: TypeAlias = Callable[[], Awaitable[None]]
 DEFAULT_DELIVERY_LIMIT = 20
@@ -50,8 +52,8 @@ class Dialect:
     """The limit for a publish that a job can do without, in case the broker blocks it."""
     _missing_queue_errors: tuple[type[Exception], ...] = MessageReturned, NotFound
 
-    def __init__(self, session: Session) -> None:
-        self._session, self._shell = session, session.connection._shell
+    def __init__(self, pool: ChannelPool, shell: Shell[Any], url: Parameters) -> None:
+        self._pool, self._shell, self._url = pool, shell, url
         self._stages: dict[str, DelayStages] = {}
         server = (
             self._shell.protocol.server_properties if isinstance(self._shell, SocketShell) else {}
@@ -101,7 +103,7 @@ class Dialect:
             flags = {"durable": arguments.pop("durable", True)}
             flags["auto_delete"] = arguments.pop("auto_delete", False)
             try:
-                await self._session.declare(queue, arguments=arguments, **flags)
+                await self._pool.declare(queue, arguments=arguments, **flags)
                 return settings
             except (AccessRefused, NotSupported, PreconditionFailed) as error:
                 found = current_setting(error)
@@ -124,7 +126,7 @@ class Dialect:
     async def has_idle_consumer(self, queue: str, own_consumers: int) -> bool:
         """Return whether another consumer may have room for a message. A backlog rules that out."""
         try:
-            declared = await self._session.declare(queue, passive=True)
+            declared = await self._pool.declare(queue, passive=True)
             if declared.message_count:
                 return False
             return await self._has_other_consumers(declared, own_consumers)
@@ -143,7 +145,7 @@ class Dialect:
             may_time_out = self._version.startswith(("3.", "4.0", "4.1.", "4.2."))
         # A test's clock can reach the timeout before the worker replaces its records.
         await ensure_queue(
-            self._session, name, without_consumer_timeout(arguments) if may_time_out else arguments
+            self._pool, name, without_consumer_timeout(arguments) if may_time_out else arguments
         )
 
     async def drain_delay_queue(self, name: str, arguments: dict[str, Any]) -> None:
@@ -181,23 +183,25 @@ class Dialect:
         """Publish a message that enters its queue after its delay."""
         queue = outgoing.queue
         if (stages := self._stages.get(queue)) is not None:
-            await self._session.raise_if_missing(queue)  # the confirm covers only the first stage
+            await self._pool.raise_if_missing(queue)  # the confirm covers only the first stage
         else:
             await declare()
-            stages = self._stages[queue] = DelayStages(
-                self._session, queue, self._max_timer_delay()
-            )
+            stages = self._stages[queue] = DelayStages(self._pool, queue, self._max_timer_delay())
         await stages.send(outgoing.delay, outgoing.body, outgoing.options)
 
     def _max_timer_delay(self) -> int:
         """Return the milliseconds for which a timer exchange can hold a job, or 0 without one."""
-        return MAX_JOB_DELAY if JOB_TIMERS in announced_features(self._session) else 0
+        return MAX_JOB_DELAY if JOB_TIMERS in announced_features(self._shell) else 0
+
+    def job_requests(self) -> LocalJobs | ServerJobs:
+        """Return the requests that list and cancel jobs, or raise `NotSupported`."""
+        return job_requests(self._pool, self._shell, self._url.transport)
 
     # -- Calls
 
     async def declare_reply_queue(self, name: str) -> None:
         """Declare a caller's reply queue, which survives the loss of its connection."""
-        await self._session.declare(name, durable=True, arguments={"x-expires": REPLY_QUEUE_EXPIRY})
+        await self._pool.declare(name, durable=True, arguments={"x-expires": REPLY_QUEUE_EXPIRY})
 
     async def survives_outages(self, queue: str) -> bool:
         """Return whether a queue exists and is known to be durable and not auto-delete.
@@ -205,8 +209,8 @@ class Dialect:
         A rejected declaration reveals these flags, because it compares them before the arguments.
         """
         try:
-            await self._session.declare(queue, passive=True)
-            await self._session.declare(queue, durable=True)
+            await self._pool.declare(queue, passive=True)
+            await self._pool.declare(queue, durable=True)
         except ChannelException as error:
             differing, _ = current_setting(error) or ("", None)
             return differing.startswith("x-") or is_queue_unavailable(error)

@@ -6,6 +6,6 @@
 """
 
 from .executor import Executor
-from .results import Failure, Success
+from .results import Success
 
-__all__ = ["Executor", "Failure", "Success"]
+__all__ = ["Executor", "Success"]

@@ -25,10 +25,10 @@ from minibroker.common.jobs import Handling
 from ...aio.shells import COMPLETED
 from ...exceptions import DecodeError, EncodeError, MessageStateError
 from ..common import GRACE
-from ..handlers import ErrorClasses
+from ..failures import ErrorRules
 from ..signals import STOP_SIGNALS, catch_signals
 from .records import Call, MessageCopy, Output, Settlement, Setup
-from .results import Failure, Success, awaited, reject_generator
+from .results import Success, awaited, reject_generator
 
 
 def main(requests: Connection, replies: Connection) -> None:
@@ -54,15 +54,15 @@ class CallServer:
 
     def __init__(self, replies: Connection, runner: asyncio.Runner) -> None:
         self._replies, self._runner = replies, runner
-        self._functions: dict[str, tuple[Callable[[Any], Any], ErrorClasses]] = {}
-        self._expected: ErrorClasses = ()
+        self._functions: dict[str, tuple[Callable[[Any], Any], ErrorRules]] = {}
+        self._errors = ErrorRules()
 
     def answer(self, action: Callable[[], Any]) -> None:
         """Call a function, and send its result or its exception to the worker."""
         try:
             reply = _pickle_result(action())
         except BaseException as error:  # noqa: BLE001 -- raised in the worker
-            failure = Failure.of(error, self._expected)
+            failure = self._errors.describe(error)
             failure.free_locals()
             reply = pickle.dumps(failure)
         with suppress(AttributeError, OSError, ValueError):  # there may be no usable stdout
@@ -88,7 +88,7 @@ class CallServer:
 
     def run(self, request: bytes) -> Any:
         """Run a call, and return its result if the worker needs it."""
-        self._expected = ()
+        self._errors = ErrorRules()
         try:
             call: Call = pickle.loads(request)
         except Exception as error:
@@ -100,7 +100,7 @@ class CallServer:
             argument = call.argument
             if isinstance(argument, MessageCopy):
                 argument = argument.restore(channel)
-            function, self._expected = self._functions[call.queue]
+            function, self._errors = self._functions[call.queue]
             with Handling(call.directory_id) as job:
                 value = self._complete(function(argument))
         if job.routing_keys:

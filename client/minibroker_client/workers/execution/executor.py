@@ -10,7 +10,7 @@ from typing import Any
 from ...aio.async_message import IncomingMessage
 from ..bodies import decode
 from ..handlers import Handler
-from .results import Failure, Result
+from .results import Result
 
 
 class Executor(ABC):
@@ -33,7 +33,7 @@ class Executor(ABC):
         except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
             if _interrupts_the_worker(error):
                 raise
-            return Failure.of(error, handler.raises)
+            return handler.errors.describe(error)
 
     @abstractmethod
     async def _call(self, handler: Handler, message: IncomingMessage) -> Result:

@@ -7,9 +7,10 @@ import asyncio
 from ...aio.async_message import IncomingMessage
 from ...aio.undo import result_of
 from ..common import logger
+from ..failures import Failure
 from ..handlers import Handler
 from .executor import Executor, argument_for
-from .results import Failure, Result, Success, awaited, time_limit_error
+from .results import Result, Success, awaited, time_limit_error
 from .threads import HandlerThreads
 
 CANCEL_GRACE = 1.0
@@ -76,7 +77,7 @@ class LocalExecutor(Executor):
                 raise time_limit_error(handler)  # the handler has blocked the loop and its timers
             return result
         except BaseException as error:  # noqa: BLE001 -- a task's `SystemExit` would end the loop
-            return Failure.of(error, handler.raises)
+            return handler.errors.describe(error)
 
     def _abandon(self, call: asyncio.Future[Result]) -> None:
         if call.done():

@@ -13,11 +13,12 @@ from minibroker.common.jobs import current_job
 from ...aio.async_message import IncomingMessage
 from ...exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
 from ..common import RETRY_INTERVAL, first_of, logger
+from ..failures import Failure
 from ..handlers import Handler
 from .child import Child
 from .executor import Executor, argument_for
 from .records import Call, MessageCopy, Output, Settlement, Setup
-from .results import Failure, Result, time_limit_error
+from .results import Result, time_limit_error
 
 
 class ProcessExecutor(Executor):
@@ -31,7 +32,7 @@ class ProcessExecutor(Executor):
         max_calls: int | None,
         memory_broker: str | None,
     ) -> None:
-        functions = {each.queue: (each.function, each.raises) for each in handlers}
+        functions = {each.queue: (each.function, each.errors) for each in handlers}
         models = [each.model for each in handlers]
         try:
             self._setup = pickle.dumps(Setup(functions, models, initializer, memory_broker))
@@ -111,7 +112,7 @@ class ProcessExecutor(Executor):
             self._children.discard(child)
             raise RuntimeError(
                 f"cannot initialize a child process: {reply.name}: {reply.text}"
-            ) from reply.exception
+            ) from reply.for_logging
         self._release(child)
         self._usable.add(child)
         self.on_capacity(len(self._usable))

@@ -9,24 +9,21 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from minibroker.wire.properties import FIELDS
 
 from ...aio.async_message import IncomingMessage
-from ..handlers import ErrorClasses
+from ..failures import ErrorRules
 from ..models import Model
-
-if TYPE_CHECKING:
-    from .child_main import SettlingChannel
 
 
 @dataclass(slots=True)
 class Setup:
     """The application's code, which a child imports by unpickling this record."""
 
-    functions: dict[str, tuple[Callable[[Any], Any], ErrorClasses]]
-    """The handlers and their expected errors, by queue."""
+    functions: dict[str, tuple[Callable[[Any], Any], ErrorRules]]
+    """The handlers and their error rules, by queue."""
     models: list[Model | None]
     """The body types. A type that cannot be imported must fail the start, and not each message."""
     initializer: Callable[[], object] | None
@@ -72,7 +69,7 @@ class MessageCopy:
         )  # fmt: skip
         return cls(delivery, message.delivery_info, message.accept, vars(message).get("payload"))
 
-    def restore(self, channel: SettlingChannel) -> IncomingMessage:
+    def restore(self, channel: object) -> IncomingMessage:
         """Build a message that is settled through `channel`."""
         message = IncomingMessage(self.delivery, channel, self.accept)  # type: ignore[arg-type]  # has ack and reject
         message.delivery_info = self.delivery_info

@@ -19,7 +19,7 @@ from minibroker.common.green import new_queue
 from ...aio.async_message import IncomingMessage
 from ..handlers import Handler
 from .executor import argument_for
-from .results import Failure, Result, Success
+from .results import Result, Success
 
 Jobs: TypeAlias = "SimpleQueue[Callable[[], None] | None]"
 DEFAULT_EXECUTOR_THREADS = min(32, (os.cpu_count() or 1) + 4)
@@ -62,7 +62,7 @@ class HandlerThreads:
             result = Success(handler.function(argument_for(handler, message)))
             self._results.append((future, result))
         except BaseException as error:  # noqa: BLE001 -- includes `sys.exit`
-            self._results.append((future, Failure.of(error, handler.raises)))
+            self._results.append((future, handler.errors.describe(error)))
         del future  # the error's traceback refers to this frame
         if not self._wakeup_scheduled:  # waking the loop is a system call, so results share one
             self._wakeup_scheduled = True

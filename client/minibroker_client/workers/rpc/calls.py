@@ -170,7 +170,7 @@ class Calls:
     async def _delete_reply_queue(self) -> None:
         if (session := self._replies.session) is not None:
             with suppress(*TRANSPORT_ERRORS):  # the queue expires instead
-                async with asyncio.timeout(GRACE), session.channel() as channel:
+                async with asyncio.timeout(GRACE), session.pool.channel() as channel:
                     await self._replies.close()
                     await channel.delete_queue(self._reply_queue)
 

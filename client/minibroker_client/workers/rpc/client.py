@@ -20,11 +20,12 @@ from ..dialects.delay_stages import parse_delay
 from ..models import model_of, to_plain
 from ..options import CallOptions, ConnectionOptions, check_names
 from ..outcomes import application_headers
+from ..outgoing import Outgoing
 from ..sessions import Sessions, Url
 from ..signals import running_workers
 from .calls import Call, Calls
 from .requests import Requests
-from .sending import Outgoing, Sender
+from .sending import Sender
 from .waiting_jobs import DelayedJob, JobPages, cancel_job
 
 T = TypeVar("T")

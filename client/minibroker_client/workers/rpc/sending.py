@@ -2,26 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from ...queue import Queue
 from ..dialects.declarations import declare_work_queue
+from ..outgoing import Outgoing
 from ..sessions import Session, Sessions, memory_broker_name
 from .requests import Requests
-
-
-@dataclass(slots=True, eq=False)
-class Outgoing:
-    """A message to send to a work queue."""
-
-    queue: str
-    definition: Queue | None
-    body: Any
-    delay: int
-    """In milliseconds."""
-    options: dict[str, Any]
 
 
 class Sender(Requests):
@@ -47,7 +34,7 @@ class Sender(Requests):
             keep_until_consumed(name, url.virtual_host, queue, f"{queue}.delay.")
 
         async def declare() -> None:
-            await declare_work_queue(session, queue, outgoing.definition)
+            await declare_work_queue(session.pool, queue, outgoing.definition)
             self._declared[queue] = session, outgoing.definition
 
         async def publish() -> None:

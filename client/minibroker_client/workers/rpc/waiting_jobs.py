@@ -13,7 +13,6 @@ from minibroker.wire.job_pages import ListedJob
 from ...aio.async_message import IncomingMessage
 from ...exceptions import ConnectionLost
 from ..bodies import decode
-from ..dialects.job_requests import job_requests
 from ..outcomes import application_headers
 from ..sessions import Session
 from .requests import Requests
@@ -59,7 +58,7 @@ async def cancel_job(
     async def attempt(session: Session) -> bool:
         nonlocal attempts
         attempts += 1
-        return await job_requests(session).cancel(queue, message_id)
+        return await session.dialect.job_requests().cancel(queue, message_id)
 
     subject = f"the cancellation of job {message_id!r} in queue {queue!r}"
     is_cancelled = await requests.perform(attempt, seconds, f"{subject} was not confirmed")
@@ -83,6 +82,8 @@ class JobPages:
         return await requests.perform(self._attempt, self._seconds, failure)
 
     async def _attempt(self, session: Session) -> list[DelayedJob]:
-        jobs, self._after = await job_requests(session).page(self._queue, self._size, self._after)
+        jobs, self._after = await session.dialect.job_requests().page(
+            self._queue, self._size, self._after
+        )
         self.has_more, self._size = self._after is not None, min(4 * self._size, MAX_PAGE_SIZE)
         return [DelayedJob(each, session.connection._accept) for each in jobs]

@@ -1,0 +1,55 @@
+"""The confirm channels on which workers and RPC clients publish and declare."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from ..aio.async_channel import Channel
+from ..aio.async_connection import Connection
+from ..exceptions import AccessRefused
+from ..transport.base import Declared
+
+MAX_POOLED_CHANNELS = 32
+
+
+class ChannelPool:
+    """The reusable channels of one connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self._idle: list[Channel] = []
+        self._limit = asyncio.Semaphore(MAX_POOLED_CHANNELS)
+
+    @asynccontextmanager
+    async def channel(self) -> AsyncIterator[Channel]:
+        """Lend a channel to one task, so that a channel error cannot fail another task's call."""
+        async with self._limit:
+            while self._idle and self._idle[-1].closed:
+                self._idle.pop()
+            channel = self._idle.pop() if self._idle else await self.connection.channel()
+            try:
+                yield channel
+            finally:
+                self._idle.append(channel)
+
+    async def declare(self, queue: str, **options: Any) -> Declared:
+        """Declare a queue."""
+        async with self.channel() as channel:
+            return (await channel.declare_queue(queue, **options)).declared
+
+    async def raise_if_missing(self, queue: str) -> None:
+        """Raise `NotFound` if a queue does not exist."""
+        with suppress(AccessRefused):  # the user may only publish
+            await self.declare(queue, passive=True)
+
+    async def send(self, queue: str, body: Any, **options: Any) -> None:
+        """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
+
+        Where a Kombu program's queue would look missing, that requires `mandatory=True`.
+        """
+        options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
+        async with self.channel() as channel:
+            await channel.default_exchange.publish(body, queue, **options)

@@ -1,0 +1,103 @@
+"""A handler's error rules, and their verdict on an exception."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from typing import TypeAlias
+
+from ..exceptions import DoNotRetry, SerializationError
+
+ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
+MAX_TEXT_LENGTH, MAX_TRACE_LENGTH = 1000, 4000
+"""Limits in characters, because all headers together must fit into one frame."""
+SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+
+
+@dataclass(slots=True)
+class ErrorRules:
+    """All decisions that depend on the class of an exception.
+
+    An exception never leaves its process, so each child process has a pickled copy of the rules.
+    """
+
+    expected: ErrorClasses = ()
+    """The exceptions that are an ordinary answer to a call."""
+
+    def describe(self, error: BaseException) -> Failure:
+        """Apply the rules to an exception."""
+        kind, text = type(error), ""
+        with suppress(Exception):  # the application's `__str__` has a bug
+            text = _encodable(str(error)[:MAX_TEXT_LENGTH])
+        names = [each.__name__ for each in kind.__mro__[:-1] if isinstance(error, self.expected)]
+        return Failure(
+            kind.__module__, kind.__name__, text, "".join(traceback.format_exception(error)),
+            isinstance(error, DoNotRetry | SerializationError), names, error,
+        )  # fmt: skip
+
+
+@dataclass(slots=True)
+class Failure:
+    """The description of an exception, which is made in the process that raised it.
+
+    Many exceptions fail or change when they are unpickled, so a child sends only the description.
+    """
+
+    module: str
+    name: str
+    text: str
+    full_trace: str
+    is_permanent: bool
+    expected_as: list[str]
+    """If the handler has declared the exception, the names of its class and its base classes."""
+    original: BaseException | None
+
+    @staticmethod
+    def of(error: BaseException) -> Failure:
+        """Describe an error of the worker itself, to which no handler's rules apply."""
+        return ErrorRules().describe(error)
+
+    @property
+    def trace(self) -> str:
+        """The end of the traceback."""
+        return _encodable(self.full_trace[-MAX_TRACE_LENGTH:])
+
+    @property
+    def for_logging(self) -> BaseException:
+        """The exception for logs and spans. For a child, it only imitates the class and text."""
+        if self.original is not None:
+            return self.original
+        error: Exception = type(self.name, (Exception,), {"__module__": self.module})(self.text)
+        error.add_note(f"\nIn the child process:\n{self.full_trace.rstrip()}")
+        return error
+
+    def free_locals(self) -> None:
+        """Free the variables of the attempt, even if a cycle or a log record retains the error."""
+        error, self.original = self.original, None
+        for each in error_chain(error):
+            for frame, _ in traceback.walk_tb(each.__traceback__):
+                # Clearing the frame of a suspended coroutine would close it, and tasks that await
+                # the same future share its exception.
+                if not frame.f_code.co_flags & SUSPENDABLE:
+                    with suppress(RuntimeError):  # it is still executing
+                        frame.clear()
+
+
+def error_chain(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an exception, its causes and contexts, and the members of exception groups."""
+    pending = [error]
+    seen: set[int] = set()
+    while pending:
+        if (each := pending.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            pending += (each.__cause__, each.__context__)
+            pending += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+
+
+def _encodable(text: str) -> str:
+    """Escape lone surrogates, which UTF-8 cannot encode."""
+    return text.encode(errors="backslashreplace").decode()
