@@ -31,6 +31,7 @@ from .ack_timeouts import AckTimeouts, ack_timeout_for
 from .admission import PublishDeferred, wait_until_admitted
 from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
+from .connection_prefetch import ConnectionPrefetch
 from .declare import check_name, normalize_name
 from .direct_reply import ReplyQueue, counts_as_routed
 from .events import Cancelled, ChannelClosed, Confirmed, Returned
@@ -173,8 +174,8 @@ class Channel:
         """The number of unroutable messages that were dropped."""
         self._transaction: Transaction | None = None
         """The current transaction, or None if the channel is not transactional."""
-        self._inspects_acks = False
-        """Whether an ack may belong to a transaction, or change a quorum queue's `Holders`."""
+        self._inspects_acks = connection._prefetch is not None
+        """Whether an ack may affect a transaction, a `ConnectionPrefetch` or quorum `Holders`."""
         self._last_queue = ""
         """The most recently declared queue, which an empty queue name refers to."""
         self._last_tag = 0
@@ -1107,7 +1108,7 @@ class Channel:
             self.vhost.broker.wait_for_lock(self.lock)
         try:
             if self._inspects_acks:
-                if self._transaction is not None:
+                if self._transaction is not None or self.connection._prefetch is not None:
                     self._settle(tag, False, "ack")
                     return
                 if (entry := self._unacked.get(tag)) and type(entry.queue) is QuorumQueue:
@@ -1270,8 +1271,12 @@ class Channel:
 
     def _apply_settlement(self, settlement: Settlement) -> None:
         """Apply a settlement, or one batch of it, to the queues."""
+        if (shared := self.connection._prefetch) is not None:
+            shared.unacked.difference_update(settlement.entries)
         for entries in group_by_consumer(settlement):
             self._settle_group(entries, settlement)
+        if shared is not None:
+            shared.dispatch()
 
     def _settle_group(self, entries: list[Entry], settlement: Settlement) -> None:
         queue, consumer = entries[0].queue, entries[-1].consumer
@@ -1366,6 +1371,18 @@ class Channel:
                 consumer.queue.consumers.pause(consumer)
         self._resume()
 
+    def _join_connection_prefetch(self, shared: ConnectionPrefetch) -> None:
+        self._inspects_acks = self._tracks_deliveries = True
+        for entry in self._unacked_entries():
+            shared.on_deliver(entry)
+        for queue in {consumer.queue for consumer in self.consumers.values()}:
+            queue.on_global_prefetch_change()
+
+    @property
+    def _has_shared_limit(self) -> bool:
+        """Whether a prefetch limit of the channel or of its connection applies to the consumers."""
+        return self.global_prefetch.limit is not None or self.connection._prefetch is not None
+
     def _can_deliver_to(self, consumer: Consumer) -> bool:
         """Return whether a consumer of this channel can receive a delivery now."""
         if self.closed or self.connection.closed:
@@ -1374,7 +1391,8 @@ class Channel:
             return False
         if consumer in self.global_prefetch.individually_paused and self.global_prefetch.is_reached:
             return False
-        return consumer.credit > 0
+        shared = self.connection._prefetch
+        return consumer.credit > 0 and (shared is None or consumer not in shared.starved)
 
     def _can_resume(self, consumer: Consumer) -> bool:
         """Return whether a paused or stopped consumer can receive deliveries again."""
@@ -1383,7 +1401,7 @@ class Channel:
         return consumer.paused and self._can_deliver_to(consumer)
 
     def _track_delivery(self, entry: Entry) -> None:
-        """Record a delivery for the global prefetch limit and the ack timeouts.
+        """Record a delivery for the shared prefetch limits and the ack timeouts.
 
         Called only while `_tracks_deliveries` is set.
         """
@@ -1395,7 +1413,9 @@ class Channel:
             self.consumers[consumer.tag] = self.consumers.pop(consumer.tag)
             self.global_prefetch.on_deliver(consumer)
         self._watch_timeouts(entry)
-        self._tracks_deliveries = limited
+        if (shared := self.connection._prefetch) is not None:
+            shared.on_deliver(entry)
+        self._tracks_deliveries = limited or shared is not None
 
     def _ack_under_global_prefetch(self, consumer: Consumer) -> None:
         """Account for one ack under a global prefetch limit, and resume consumers."""

@@ -17,6 +17,7 @@ from ..wire.fields import Table
 from .access import UNRESTRICTED, Access
 from .channel import Channel
 from .client_errors import Client, ErrorKind
+from .connection_prefetch import ConnectionPrefetch
 from .events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .limits import check_channel_limits
 from .locks import BrokerLock
@@ -103,6 +104,7 @@ class Connection:
         self._needs_wakeup = server_connection is not None
         """Whether to wake the owner when an item is added to the delivery queue."""
         self.channels: list[Channel] = []
+        self._prefetch: ConnectionPrefetch | None = None
         self._channels_opened = 0
         """The total number of channels opened so far."""
         self._exclusive_queues: dict[str, BaseQueue] = {}
@@ -148,6 +150,18 @@ class Connection:
             self._release_unsent_replies()
             for channel in list(self.channels):
                 channel._resume()
+            if self._prefetch is not None:
+                self._prefetch.dispatch()
+
+    def _set_prefetch(self, limit: int) -> None:
+        """Limit the unacked deliveries of all consumers together (`jobs.qos`). 0 stops them."""
+        with self.vhost.lock:
+            if self._prefetch is None:
+                self._prefetch = ConnectionPrefetch(limit)
+                for channel in self.channels:
+                    channel._join_connection_prefetch(self._prefetch)
+            self._prefetch.limit = limit
+            self._prefetch.dispatch()
 
     def _stop_deliveries(self) -> None:
         """Pause the consumers permanently; see `BrokerModel.stop_deliveries`. Requires the lock."""

@@ -11,7 +11,7 @@ from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..common.worker_headers import DUE, JOB_REQUESTS, JOB_TIMERS, STAGES, TIMER
+from ..common.worker_headers import DUE, JOB_QOS, JOB_REQUESTS, JOB_TIMERS, STAGES, TIMER
 from .exchanges import DelayedExchange
 from .queues import BaseQueue
 
@@ -43,6 +43,11 @@ def job_features(broker: BrokerModel) -> str:
     """Return the features that a broker announces to the senders of jobs, separated by spaces."""
     has_timers = broker.journal is not None and not broker.stands_in_for_rabbitmq
     return f"{JOB_REQUESTS} {JOB_TIMERS}" if has_timers else JOB_REQUESTS
+
+
+def native_job_features(broker: BrokerModel) -> str:
+    """Return the features of MiniBroker's own transports. Over AMQP, workers act as on RabbitMQ."""
+    return job_features(broker) + ("" if broker.stands_in_for_rabbitmq else f" {JOB_QOS}")
 
 
 def waiting_place(vhost: VHost, name: str) -> WaitingPlace | None:

@@ -70,6 +70,9 @@ METHODS: dict[
         ),
         spec.ExchangeUnbindOk,
     ),
+    spec.JobsQos: (
+        lambda channel, it: channel.connection._set_prefetch(it.prefetch_count), spec.JobsQosOk,
+    ),
     spec.QueueBind: (
         lambda channel, it: channel.bind_queue(
             it.queue, it.exchange, it.routing_key, it.arguments

@@ -6,7 +6,7 @@ Source: the TTL and length limit rules in semantics.md.
 from __future__ import annotations
 
 from ..message import Message
-from ..queues import BaseQueue, Queue
+from ..queues import BaseQueue, Consumer, Queue
 from ..queues.verdict import Limit
 from .records import QueueReport
 
@@ -21,7 +21,7 @@ def explain_queue(queue: BaseQueue, message: Message) -> QueueReport:
     if not verdict.accepts:
         result.takes = False
         result.notes.append(_describe_rejection(queue, full))
-    elif queue.waiting:
+    elif any(map(_has_room, queue.waiting)):
         result.notes.append(
             f"delivers it to a consumer immediately (consumers: {len(queue.consumers.all)})"
         )
@@ -30,6 +30,11 @@ def explain_queue(queue: BaseQueue, message: Message) -> QueueReport:
     if queue.held_count:
         result.notes.append(f"holds dead letters for a full or missing target ({queue.held_count})")
     return result
+
+
+def _has_room(consumer: Consumer) -> bool:
+    shared = consumer.channel.connection._prefetch
+    return shared is None or shared.room > 0 or consumer.no_ack
 
 
 def _explain_without_consumer(

@@ -221,8 +221,8 @@ class BaseQueue(ABC):
         """Return the message count to report in `basic.get-ok` for this entry."""
         return self.message_count
 
-    def on_global_prefetch_change(self) -> None:  # noqa: B027 -- classic queues only
-        """Handle a change to the global prefetch limit of a consuming channel."""
+    def on_global_prefetch_change(self) -> None:  # noqa: B027 -- optional
+        """Handle a change to the prefetch limit of a consuming channel or connection."""
 
     def reconfigure(self, settings: QueueSettings) -> None:  # noqa: B027 -- optional
         """Apply new effective settings after a policy change."""
@@ -310,7 +310,7 @@ class BaseQueue(ABC):
             self.consumers = Consumers(single_active, self.preserves_turns)
             self.waiting = self.consumers.waiting
         self.consumers.add(consumer)
-        if consumer.uses_global_prefetch and consumer.channel.global_prefetch.limit is not None:
+        if consumer.channel._has_shared_limit:
             self.on_global_prefetch_change()
         self.touch()
         self.dispatch()
@@ -331,6 +331,8 @@ class BaseQueue(ABC):
         if before and not self.consumers.all and self.declaration.auto_delete:
             self.vhost.remove_queue(self)
             return
+        if not self.consumers.all and consumer.channel._has_shared_limit:
+            self.on_global_prefetch_change()
         self.touch()
 
     # -- Expiry and deletion

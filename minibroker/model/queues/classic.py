@@ -80,7 +80,7 @@ class Queue(BaseQueue):
         self.is_plain = False
         """Whether a message without its own TTL gets a plain `Entry`."""
         self.has_global_prefetch = False
-        """Whether any consumer is under a global prefetch limit, to be checked before delivery."""
+        """Whether the limit of a consumer's channel or connection is checked before delivery."""
         self.is_awaited = False
         """Whether held dead letters wait for room here. They get it before any publisher."""
         self.dispatches_in_batches = False
@@ -320,18 +320,20 @@ class Queue(BaseQueue):
             self._offer_room()
 
     def _next_consumer_blocked(self) -> bool:
-        """Return whether the next consumer is blocked by its channel's `GlobalPrefetch` limit."""
+        """Return whether the limits of channels or connections keep the next entry in the queue."""
         if not self.has_global_prefetch:
             return False
-        consumer = self.waiting[0]
-        return consumer.channel.global_prefetch.block_if_reached(consumer)
+        while self.waiting:
+            consumer = self.waiting[0]
+            shared = consumer.channel.connection._prefetch
+            if shared is None or not shared.pause_if_blocked(consumer):
+                return consumer.channel.global_prefetch.block_if_reached(consumer)
+        return True
 
     def on_global_prefetch_change(self) -> None:
-        """Recompute whether any consumer is under a global prefetch limit."""
+        """Recompute whether any consumer is under the limit of its channel or connection."""
         consumers = self.consumers.all
-        self.has_global_prefetch = any(
-            each.channel.global_prefetch.limit is not None for each in consumers
-        )
+        self.has_global_prefetch = any(each.channel._has_shared_limit for each in consumers)
         self._update_fast_path()
 
     def _must_check_head(self, now: int) -> bool:

@@ -247,6 +247,7 @@ class Consumers:
             self.resume_stopped()
         was_active, consumer.active, consumer.paused = consumer.active, False, False
         consumer.channel.global_prefetch.individually_paused.pop(consumer, None)
+        _give_up_turn(consumer)
         if not self.all:
             consumer.channel.global_prefetch.starved.pop(consumer.channel_turn, None)
         if len(self.all) == 1 and self.mixed_limits:
@@ -365,6 +366,7 @@ class Consumers:
         for consumer in removed:
             consumer.channel.global_prefetch.individually_paused.pop(consumer, None)
             consumer.channel.global_prefetch.starved.pop(consumer.channel_turn, None)
+            _give_up_turn(consumer)
             consumer.active = consumer.paused = False
         self.waiting.clear()
         self.stopped.clear()
@@ -395,6 +397,11 @@ class Consumers:
             waits = consumer in self.waiting or consumer in self.stopped
             assert waits == ready, f"{consumer!r} has the wrong waiting state"
             assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"
+
+
+def _give_up_turn(consumer: Consumer) -> None:
+    if (shared := consumer.channel.connection._prefetch) is not None:
+        shared.starved.pop(consumer, None)
 
 
 def _share_only_global_limit(one: Consumer, other: Consumer) -> bool:

@@ -107,7 +107,12 @@ class QuorumQueue(Queue):
 
     def _new_entry(self, message: Message) -> Entry:
         ready = self.ready
-        if self.waiting and type(ready) is TwoPriorityLevels and not ready.size:
+        if (
+            self.waiting
+            and type(ready) is TwoPriorityLevels
+            and not ready.size
+            and not (self.has_global_prefetch and self._next_consumer_blocked())
+        ):
             ready.turn = (ready.turn + 1) % CYCLE_LENGTH  # it is delivered immediately
         return Queue._new_entry(self, message)
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...common.worker_headers import FEATURES
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
-from ...model.jobs import job_features
+from ...model.jobs import native_job_features
 from ...wire.amqp import encode_table
 from ...wire.fields import short
 from ...wire.native import BRIDGE_SOURCE, FRAME_MIN, HELLO, MAGIC, OPEN, frame
@@ -46,7 +46,7 @@ def handle_protocol_header(connection: NativeConnection, header: bytes) -> None:
     own, settings = server_properties(connection.broker.profile), connection.settings
     hello = {
         **{name: own[name] for name in ("product", "version", "information", "platform")},
-        FEATURES: job_features(connection.broker._model),
+        FEATURES: native_job_features(connection.broker._model),
         "mechanisms": [each for each in connection.authenticator.mechanisms if each != "ANONYMOUS"],
         "frame_max": settings.native_frame_max,
         "channel_max": settings.channel_max or 0xFFFF,

@@ -524,3 +524,13 @@ class JobsCancel(NamedTuple):
 @_method(JOBS_CLASS, 21, "bit")
 class JobsCancelOk(NamedTuple):
     cancelled: bool = False
+
+
+@_method(JOBS_CLASS, 30, "long")
+class JobsQos(NamedTuple):
+    prefetch_count: int = 0
+
+
+@_method(JOBS_CLASS, 31, "")
+class JobsQosOk(NamedTuple):
+    pass

@@ -106,6 +106,8 @@ class RemoteChannel(MemoryChannel):
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
+        elif isinstance(method, spec.JobsQos) and not method.prefetch_count:
+            self.remote.fetcher.restart_blocked_fetch()
         elif isinstance(method, spec.QueueUnbind):
             binding = method.exchange, method.routing_key, method.queue
             self.call_model("queue.unbind", self.remote.kombu.unbind, *binding)

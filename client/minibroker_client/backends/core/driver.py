@@ -508,6 +508,15 @@ class SupportsExpiry(Protocol):
 
 
 @runtime_checkable
+class LeasesFromFirstQueue(Protocol):
+    """Optional interface for drivers with native priorities that can wait without leasing."""
+
+    def lease_from_first(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
+        """Lease as `Driver.lease` does, but only from the first queue that has ready messages."""
+        ...
+
+
+@runtime_checkable
 class SupportsEmptyCheck(Protocol):
     """Optional interface for drivers whose `size` can be 0 although a message could be leased."""
 

@@ -18,6 +18,7 @@ from .fetch_plan import BRIEF_WAIT, MAX_POLL_INTERVAL, FetchPlan, plan_fetch, re
 from .queue import RemoteQueue, consumed_queues
 from .shared import group_by
 from .stored_queue import RemoteEntry
+from .turns import Turns
 from .write_batch import WriteBatch
 
 CLOSE_TIMEOUT = 2.0
@@ -43,6 +44,7 @@ class FetchScheduler:
         self._calls = calls = writes.calls
         self._connection, self._driver = calls.connection, calls.driver
         self._changed = calls.changed
+        self._turns = Turns(self._leases, self._driver)
         self._poll_interval = MIN_POLL_INTERVAL
         self.has_fetch_thread = False
         """Whether one thread fetches messages while another thread dispatches them."""
@@ -94,6 +96,7 @@ class FetchScheduler:
             plan = plan_fetch(wanted, saturated, wait, time.monotonic())
             self._skipped_queues = len(plan.wanted) < len(wanted)
             if not plan.wanted:
+                self._turns.found_empty = set()
                 self._wait_for_credit(plan.wait)
                 return False
             this = object()
@@ -116,13 +119,18 @@ class FetchScheduler:
         wait = plan.wait if may_wait else 0.0
         begun = time.monotonic()
         self._is_blocked = wait > BRIEF_WAIT
+        shared = self._connection._prefetch
         try:
-            entries = self._leases.lease(plan.wanted, wait)
+            if shared is None or sum(plan.wanted.values()) <= shared.room:
+                entries, asked = self._leases.lease(plan.wanted, wait), list(plan.wanted)
+            else:
+                entries, asked = self._turns.lease(plan.wanted, wait)
         finally:
             self._is_blocked = False
+        self._turns.found_empty = set(() if entries else asked)
         delivered = {entry.queue for entry in entries}
         now = time.monotonic()
-        record_fetch(plan.wanted, delivered, 0.0 if wait > BRIEF_WAIT else now - begun, now)
+        record_fetch(asked, delivered, 0.0 if wait > BRIEF_WAIT else now - begun, now)
         self._deliver(entries)
         return bool(entries)
 
@@ -131,6 +139,9 @@ class FetchScheduler:
         queues that are waiting for credit from another thread.
         """
         demand = {queue: queue.demand for queue in consumed_queues(self._connection)}
+        if (shared := self._connection._prefetch) is not None:
+            room = shared.room
+            demand = {queue: min(limit, room) for queue, limit in demand.items()}
         wanted = {queue: limit for queue, limit in demand.items() if limit > 0}
         if self.has_fetch_thread or self._has_concurrent_acks:
             return wanted, [queue for queue in demand if queue not in wanted]

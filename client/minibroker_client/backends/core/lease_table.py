@@ -44,12 +44,17 @@ class LeaseTable(QueueListener):
         self.was_interrupted = False
         """Whether an exception interrupted `lease`, which may have left untracked leases behind."""
 
-    def lease(self, wanted: Mapping[Queue, int], wait: float) -> list[RemoteEntry]:
+    def lease(
+        self,
+        wanted: Mapping[Queue, int],
+        wait: float,
+        request: Callable[..., list[Leased]] = lease_by_levels,
+    ) -> list[RemoteEntry]:
         """Lease messages as in `Driver.lease`, and return them as tracked entries."""
         calls, begun, thread = self._calls, time.monotonic(), threading.get_ident()
         calls.leasing_threads.append(thread)
         try:
-            leased = calls.call(lease_by_levels, self._driver, wanted, wait)
+            leased = calls.call(request, self._driver, wanted, wait)
             deadline = (time.monotonic() if wait else begun) + self._driver.lease_seconds
             return self.track(leased, wanted, deadline) if leased else []
         except BaseException:

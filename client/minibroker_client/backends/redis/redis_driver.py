@@ -232,12 +232,21 @@ class RedisDriver:
         After blocking, it returns an empty list, because the consumers' demand may have changed by
         then.
         """
+        return self._lease(wanted, wait, only_first=False)
+
+    def lease_from_first(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
+        """Lease as `lease` does, but only from the first queue that has ready messages."""
+        return self._lease(wanted, wait, only_first=True)
+
+    def _lease(
+        self, wanted: Sequence[tuple[str, int]], wait: float, only_first: bool
+    ) -> list[Leased]:
         leased: list[Leased] = []
         last_ids: dict[bytes, bytes] = {}
         sleep = int(wait * 1000)
         for queue, limit in wanted:
             layout = self.layouts.get(queue)
-            if layout is None:
+            if layout is None or (leased and only_first):
                 continue
             is_get = wait <= 0  # `basic.get` does not wait, and reports the remaining count
             taken, *rest = self._take(layout, limit, count_remaining=is_get)
