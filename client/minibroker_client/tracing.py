@@ -29,9 +29,9 @@ from .producer import Producer
 from .simple import SimpleBase
 from .transport.base import Delivery
 from .workers.failures import Failure
+from .workers.job import Job
 from .workers.jobs import Jobs
 from .workers.outcomes import Outcome
-from .workers.scheduling import Job
 from .workers.subscriptions import Untraced
 
 __all__ = ["Tracing", "processing"]
@@ -218,7 +218,7 @@ async def _awaited(span: Span, result: Awaitable[object]) -> object:
 
 def _job(method: Method) -> Method:
     async def process(jobs: Jobs, job: Job, *args: Any) -> None:
-        message, queue = job.message, job.source.handler.queue
+        message, queue = job.message, job.handler.queue
         span = _start_span("process", message._delivery, message.channel, queue)
         await _awaited(span, method(jobs, job, *args))
 

@@ -16,13 +16,12 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.real_time import new_event_loop
 
-from ..exceptions import ConnectionLost
 from ..queue import Queue
 from ..support.loop_thread import LoopEndedError, LoopThread
 from . import signals
 from .options import CallOptions, ConnectionOptions, check_names
 from .rpc import client as rpc
-from .rpc.calls import CLOSED
+from .rpc.calls import closed_error
 from .rpc.waiting_jobs import DelayedJob
 from .sessions import Url
 from .worker import BaseWorker
@@ -51,8 +50,11 @@ class Worker(BaseWorker):
             `start` raise. If it fails later, the worker keeps trying and is not `healthy`.
         max_jobs_per_child: Replace a child process after this many jobs, for example to free leaked
             memory. Requires `processes`.
-        max_wait: How long a prefetched message may wait for a free slot before it is requeued for
-            other workers, in seconds. `None` never requeues a waiting message.
+        prefetch: How many jobs to fetch ahead of the free slots, to hide network latency. Such a
+            job has left its queue, so it cannot be cancelled or overtaken by a higher priority.
+        max_wait: How long a received job may wait for a free slot before it is requeued for other
+            workers, in seconds. `None` never requeues a waiting job. If this is omitted, a job is
+            also requeued after 5 seconds if another worker may be idle.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 
@@ -322,7 +324,7 @@ class RpcClient:
         try:
             return thread.call(operation(client))
         except LoopEndedError:
-            raise ConnectionLost(CLOSED) from None
+            raise closed_error() from None
 
     def close(self) -> None:
         """Fail pending calls and sends, delete the reply queue and disconnect.

@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 logger = logging.getLogger("minibroker_client.workers")
 CHILD_NAME = "minibroker-child"
 """The name of a worker's child processes in `multiprocessing`."""
+MAX_PREFETCH = 65535
+"""The largest prefetch limit that AMQP can express."""
 POLL_INTERVAL = 0.05
 """Seconds between checks of a condition for which there is no event."""
 GRACE = 2.0

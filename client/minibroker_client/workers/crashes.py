@@ -5,6 +5,9 @@ therefore publishes a small record to `<queue>.crashes`, and fetches it without 
 of the run, or the start of a stop, acks the record. After a crash the broker requeues it, and that
 redelivered record is the evidence. The message itself keeps its position and its properties.
 
+A connection reset requeues the record too, and another worker may receive the job. The worker that
+has survived the reset therefore publishes a retraction, which cancels one crash of that job.
+
 A message that crashes workers returns to the front of its queue. Only the first redeliveries of
 each interval get records, so a long redelivered backlog runs at full speed.
 """
@@ -13,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -24,9 +28,9 @@ from minibroker.common.worker_headers import CRASH_COUNT, EXCEPTION_TYPE, ORIGIN
 
 from ..exceptions import WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
+from .job import Job, requeue
 from .outcomes import application_headers
 from .policy import Crashed
-from .scheduling import Job, requeue
 
 if TYPE_CHECKING:
     from ..aio.async_channel import Channel
@@ -41,6 +45,10 @@ MAX_EVIDENCE = 500
 RECORD_LIFETIME = 7 * 24 * 3600
 SHARED_RUN = "x-crash-shared"
 """Marks the record of a run beside other jobs, any of which may have caused the crash."""
+RETRACTION = "x-crash-retracted"
+"""Marks a retraction. Its crash count is 0, so earlier releases delete it."""
+RETRACTION_WAIT = 1.0
+"""Seconds that a job's previous worker has to reconnect, before the job becomes a suspect."""
 
 
 @dataclass(slots=True, eq=False)
@@ -56,6 +64,8 @@ class Run:
     record: IncomingMessage | None = None
     evidence: IncomingMessage | None = None
     """The record of the job's latest crash."""
+    retractions: int = 0
+    is_unchecked: bool = True
 
 
 class CrashRecords:
@@ -68,6 +78,8 @@ class CrashRecords:
         self._suspected: set[str | None] = set()
         """The fingerprints in the evidence that the latest scan left in the queue."""
         self._runs: dict[Job, Run] = {}
+        self._disconnected: list[tuple[Job, str]] = []
+        """The jobs whose records a lost connection has left behind, with their fingerprints."""
         self._channel: Channel | None = None
         self._lock = asyncio.Lock()
 
@@ -81,11 +93,19 @@ class CrashRecords:
         self._budget -= 1
         self._runs[job] = run
         await self._write(job, run)
-        if run.evidence is None:
-            return None
-        _ack(run.record)
-        run.record = None
-        return _crashes_in(run.evidence, job.session)
+        # A worker that has just connected cannot have overtaken the previous one.
+        if _verdict(job, run) and job.received > job.session.opened + RETRACTION_WAIT:
+            await asyncio.sleep(RETRACTION_WAIT)
+            if job in self._runs:
+                await self._write(job, run)
+        run.is_unchecked = False
+        if (crashed := _verdict(job, run)) is None:
+            _ack(run.evidence)
+            run.evidence = None
+        else:
+            _ack(run.record)
+            run.record = None
+        return crashed
 
     async def record(self, job: Job, crashes: int, is_alone: bool) -> None:
         """Record the start of a job that has crashed before."""
@@ -94,12 +114,19 @@ class CrashRecords:
             await self._write(job, run)
             if run.record is not None and not run.record.channel.closed:
                 _ack(run.evidence)
-                with suppress(*TRANSPORT_ERRORS):  # the handler may kill the process at once
-                    await run.record.channel.qos(0)
+                await self.flush()  # the handler may kill the process at once
+
+    async def flush(self) -> None:
+        """Wait until the broker has received the acks of the deleted records."""
+        if self._channel is not None:
+            with suppress(*TRANSPORT_ERRORS):
+                await self._channel.qos(0)
 
     def end(self, job: Job, crashed: bool = False) -> None:
         """Delete the records of a job, or leave them as evidence if it has crashed."""
         if (run := self._runs.pop(job, None)) is not None:
+            if (run.record or run.wanted) and not job.session.connection.connected:
+                self._disconnected.append((job, run.fingerprint))
             for each in filter(None, (run.record, run.evidence)):
                 (requeue if crashed or job.message.channel.closed else _ack)(each)
 
@@ -110,11 +137,18 @@ class CrashRecords:
             self.end(job, crashed=run.record is None)  # a waiting suspect keeps its evidence
             job.session.dialect.store_deliveries()
 
-    def on_consumer_lost(self) -> None:
-        """Leave the records of the jobs that have lost their lease as evidence."""
+    async def on_consumer_lost(self, session: Session) -> None:
+        """Leave the records of the lost jobs as evidence, but retract them after an outage."""
         self._budget = self._full_budget
         for job in list(self._runs):
             self.end(job, crashed=True)
+        lost, self._disconnected = self._disconnected, []
+        retractions = [
+            self._publish(session, job, {RETRACTION: True, CRASH_COUNT: 0}, correlation_id=key)
+            for job, key in lost
+            if job.session.was_outage
+        ]
+        await asyncio.gather(*retractions, return_exceptions=True)  # the next record reports errors
 
     async def maintain(self) -> None:
         """Refill the budget and replace the records of long jobs, until this is cancelled."""
@@ -127,22 +161,15 @@ class CrashRecords:
 
     async def _write(self, job: Job, run: Run) -> None:
         """Publish a record and fetch it. Jobs that do so at the same time share the scan."""
-        headers = {
-            CRASH_COUNT: run.crashes, SHARED_RUN: not run.is_alone,
-            # An older broker process admits the record into a full directory by these two.
-            ORIGINAL_KEY: job.source.handler.queue, EXCEPTION_TYPE: WorkerCrashed.__name__,
-        }  # fmt: skip
+        headers = {CRASH_COUNT: run.crashes, SHARED_RUN: not run.is_alone}
         session = job.session
         try:
             channel = await self._open(session)
             for _ in range(2):  # another worker's scan may delete the record
                 run.wanted = uuid4().hex
-                async with asyncio.timeout(session.dialect.publish_timeout):
-                    with job.handling(COPY):
-                        await session.send(
-                            self._name, str(int(time.time())), headers=headers, mandatory=True,
-                            message_id=run.wanted, correlation_id=run.fingerprint,
-                        )  # fmt: skip
+                await self._publish(
+                    session, job, headers, message_id=run.wanted, correlation_id=run.fingerprint
+                )
                 async with self._lock:
                     if run.wanted:
                         await self._scan(session, channel)
@@ -150,6 +177,18 @@ class CrashRecords:
                     break
         except TRANSPORT_ERRORS as error:
             await self._on_error(session, error)
+
+    async def _publish(
+        self, session: Session, job: Job, headers: Mapping[str, object], **ids: str
+    ) -> None:
+        # An older broker process admits the record into a full directory by these two.
+        marks = {ORIGINAL_KEY: job.handler.queue, EXCEPTION_TYPE: WorkerCrashed.__name__}
+        body = str(int(time.time()))
+        async with asyncio.timeout(session.dialect.publish_timeout):
+            with job.handling(COPY):
+                await session.send(
+                    self._name, body, headers={**headers, **marks}, mandatory=True, **ids
+                )
 
     async def _open(self, session: Session) -> Channel:
         async with self._lock:
@@ -197,6 +236,8 @@ class CrashRecords:
             if record.message_id and (owner := wanted.get(record.message_id)):
                 _ack(owner.record)
                 owner.record, owner.wanted = record, None
+            elif RETRACTION in record.headers and _is_recent(record):
+                others += self._retract(record)
             elif not _crashes_in(record, session):
                 # If another worker is about to fetch it, a requeue would make it look like a crash.
                 _ack(record)
@@ -205,6 +246,16 @@ class CrashRecords:
             else:
                 others.append(record)
         return others
+
+    def _retract(self, retraction: IncomingMessage) -> list[IncomingMessage]:
+        """Give a retraction to a job that is being checked. If there is none, return it."""
+        key = retraction.correlation_id
+        runs = [run for run in self._runs.values() if run.is_unchecked and run.fingerprint == key]
+        if not runs:
+            return [retraction]
+        min(runs, key=lambda run: run.retractions).retractions += 1
+        _ack(retraction)
+        return []
 
 
 def _ack(record: IncomingMessage | None) -> None:
@@ -222,12 +273,20 @@ def _fingerprint(message: IncomingMessage) -> str:
     return digest.hexdigest()
 
 
-def _crashes_in(record: IncomingMessage, session: Session) -> Crashed | None:
+def _verdict(job: Job, run: Run) -> Crashed | None:
+    return None if run.evidence is None else _crashes_in(run.evidence, job.session, run.retractions)
+
+
+def _is_recent(record: IncomingMessage) -> bool:
+    return record.body.isdigit() and time.time() <= int(record.body) + RECORD_LIFETIME
+
+
+def _crashes_in(record: IncomingMessage, session: Session, retractions: int = 0) -> Crashed | None:
     """Return the crashes that a record shows, if a recent run has held it."""
     crashes = record.headers.get(CRASH_COUNT)
-    if not (record.redelivered and record.body.isdigit() and isinstance(crashes, int)):
+    if not (record.redelivered and _is_recent(record) and isinstance(crashes, int)):
         return None
-    was_outage = int(record.body) <= session.last_outage
-    if crashes <= was_outage or time.time() > int(record.body) + RECORD_LIFETIME:
+    outages = max(retractions, int(record.body) <= session.last_outage)
+    if crashes <= outages:
         return None
-    return Crashed(crashes - was_outage, not (was_outage or record.headers.get(SHARED_RUN)))
+    return Crashed(crashes - outages, not (outages or record.headers.get(SHARED_RUN)))

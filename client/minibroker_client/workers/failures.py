@@ -7,14 +7,22 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from ..exceptions import DoNotRetry, SerializationError
 
+E = TypeVar("E", bound=BaseException)
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 MAX_TEXT_LENGTH, MAX_TRACE_LENGTH = 1000, 4000
 """Limits in characters, because all headers together must fit into one frame."""
 SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+STOP_LAG = 3.0
+"""Seconds that an application may take to stop its worker after a signal, or a client's `close`."""
+STOP_LAG_BY_STATUS = {
+    **dict.fromkeys((-2, -15, 130, 143, 0xC000013A), STOP_LAG),
+    255: 0.5,  # ffmpeg's, but other programs use it for errors
+}
+"""The exit statuses after Ctrl-C or SIGTERM: of a program, of its shell, and on Windows."""
 
 
 @dataclass(slots=True)
@@ -33,9 +41,11 @@ class ErrorRules:
         with suppress(Exception):  # the application's `__str__` has a bug
             text = _encodable(str(error)[:MAX_TEXT_LENGTH])
         names = [each.__name__ for each in kind.__mro__[:-1] if isinstance(error, self.expected)]
+        lags = [lag for each in error_chain(error) if (lag := _stop_lag_of(each)) is not None]
         return Failure(
             kind.__module__, kind.__name__, text, "".join(traceback.format_exception(error)),
-            isinstance(error, DoNotRetry | SerializationError), names, error,
+            isinstance(error, DoNotRetry | SerializationError), names, max(lags, default=None),
+            error,
         )  # fmt: skip
 
 
@@ -53,6 +63,8 @@ class Failure:
     is_permanent: bool
     expected_as: list[str]
     """If the handler has declared the exception, the names of its class and its base classes."""
+    stop_lag: float | None
+    """If the exception is typical of a stop, the seconds by which it can precede that stop."""
     original: BaseException | None
 
     @staticmethod
@@ -84,6 +96,19 @@ class Failure:
                 if not frame.f_code.co_flags & SUSPENDABLE:
                     with suppress(RuntimeError):  # it is still executing
                         frame.clear()
+
+
+def typical_of_stop(error: E, lag: float = STOP_LAG) -> E:
+    """Mark an error that is no fault of a handler, if its worker stops within `lag` seconds."""
+    vars(error)["_stop_lag"] = lag
+    return error
+
+
+def _stop_lag_of(error: BaseException) -> float | None:
+    fields = vars(error)
+    if isinstance(status := fields.get("returncode"), int):  # as in `CalledProcessError`
+        return STOP_LAG_BY_STATUS.get(status)
+    return fields.get("_stop_lag")
 
 
 def error_chain(error: BaseException | None) -> Iterator[BaseException]:

@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 from ..queue import Queue
 from ..support.queue_arguments import milliseconds
+from ..transport.base import Arguments
 from .failures import ErrorClasses, ErrorRules
 from .models import Model
 
@@ -46,6 +47,11 @@ class Handler:
     errors: ErrorRules = field(default_factory=ErrorRules)
     compression: str | None = None
     """The codec for replies."""
+
+    @property
+    def consumer_arguments(self) -> Arguments:
+        """The arguments for `basic.consume`."""
+        return None if self.definition is None else self.definition.consumer_arguments
 
     def delay_after(self, attempt: int) -> int:
         """Return the delay in milliseconds after a failed attempt. The first attempt is 1."""

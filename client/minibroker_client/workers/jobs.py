@@ -7,19 +7,27 @@ from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
+from typing import Protocol
 
 from minibroker.common.worker_headers import EARLIER_DELIVERIES
 
 from ..exceptions import AccessRefused, DoNotRetry, LeaseLost, WorkerCrashed
+from ..lifecycle.reconnect import TEMPORARY_ERRORS
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import GRACE, POLL_INTERVAL, RETRY_INTERVAL, logger
+from .crashes import CrashRecords
 from .execution import Executor, Success
 from .failures import Failure
+from .handlers import Handler
+from .job import Job, requeue
 from .outcomes import REJECTIONS, Outcome
-from .pipeline import Pipeline
+from .pipeline import Pipeline, Step
 from .policy import Action, Failed, Redelivered, Released
-from .scheduling import Job, Scheduler, requeue
+from .prefetch import SharedPrefetch
+from .scheduling import Limits, Scheduler
+from .sessions import Session, Sessions
 from .signals import running_workers
+from .stopping import Stop, has_job_ended_the_loop
 
 MAX_PARKED = 1000
 """The number of finished jobs that may wait for a blocked broker without occupying a slot."""
@@ -27,30 +35,54 @@ EARLY_STARTS = 100
 """The number of starts that an in-process broker stores at once, in case of a crash loop."""
 
 
+class JobSource(Protocol):
+    """The receiver of a queue's messages, which `sources.Source` implements."""
+
+    handler: Handler
+    prefetch: int
+    crashes: CrashRecords
+
+    def hold(self, job: Job) -> None:
+        """Limit the wait of a job that has no slot."""
+
+    def exceed_prefetch(self) -> None:
+        """Fetch further messages, because finished jobs are using up the prefetch limit."""
+
+
 class Jobs:
     """The tasks that handle a worker's messages, one for each message."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, limit: int, max_wait: float, executor: Executor
+        self,
+        loop: asyncio.AbstractEventLoop,
+        limits: Limits,
+        executor: Executor,
+        sessions: Sessions,
     ) -> None:
-        self.scheduler = Scheduler(loop, limit, max_wait, partial(self._start, self._run))
-        self.pipeline = Pipeline(self.scheduler)
+        self.scheduler = Scheduler(loop, limits, partial(self._start, self._run))
+        self.pipeline, self.prefetch = Pipeline(self.scheduler), SharedPrefetch(self.scheduler)
+        self.scheduler.holds_back = self.pipeline.holds_back
+        self.stop = Stop()
         self.tasks: set[asyncio.Task[None]] = set()
         self.context = copy_context()
         """The context variables that each job starts with, whichever job has freed its slot."""
-        self.is_abandoned = False
-        """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
-        self._loop, self._limit, self.executor = loop, limit, executor
+        self._loop, self._sessions, self.executor = loop, sessions, executor
+        self._sources: dict[Handler, JobSource] = {}
         self._renewals: set[asyncio.Task[None]] = set()
-        self._parked: set[Job] = set()
         self._started = 0
 
-    def admit(self, job: Job, first: bool) -> None:
+    def add_source(self, source: JobSource) -> None:
+        """Register a queue, before the worker starts."""
+        self._sources[source.handler] = source
+        self.pipeline.steps[source.handler.queue] = Step(source.handler)
+        self.prefetch.consumer_limits += source.prefetch
+
+    def admit(self, job: Job) -> None:
         """Queue a new delivery for a slot, unless it is too close to its queue's delivery limit."""
         headers = job.message._delivery.message.properties.headers
         if headers and "eta" in headers and headers["eta"] and "task" in headers:
-            job.source.queues.warn_once(
-                f"a Celery task in {job.source.handler.queue!r} has a countdown or eta, which a "
+            job.queues.warn_once(
+                f"a Celery task in {job.handler.queue!r} has a countdown or eta, which a "
                 "Worker ignores. Use RpcClient.send(delay=...) or a Celery worker to delay it"
             )
         if job.message.redelivered or (headers and EARLIER_DELIVERIES in headers):
@@ -58,11 +90,11 @@ class Jobs:
             if (action := job.decide(Redelivered())) is not Action.RUN:
                 self._replace(job, action, job.history.requeues + 1)
                 return
-        self._submit(job, first)
+        self._submit(job, first=job.is_fetched)
 
     def hand_back(self, job: Job) -> None:
-        """Return a message that has not started to its queue."""
-        job.source.crashes.end(job, crashed=True)  # a suspect keeps its evidence
+        """Return a message to its queue, without counting an attempt."""
+        self._sources[job.handler].crashes.end(job, crashed=True)  # a suspect keeps its evidence
         if job.decide(Released()) is Action.RENEW and not job.message.channel.closed:
             self._replace(job, Action.RENEW, 0)
         else:
@@ -71,7 +103,7 @@ class Jobs:
     def _submit(self, job: Job, first: bool) -> None:
         self.scheduler.submit(job, first)
         if job not in self.scheduler.running:
-            job.source.hold(job)
+            self._sources[job.handler].hold(job)
 
     def _replace(self, job: Job, action: Action, deliveries: int) -> None:
         task = self._start(partial(self._renew, action, deliveries), job)
@@ -88,9 +120,9 @@ class Jobs:
                 else:
                     await Outcome(job).renew(deliveries)
         except (*TRANSPORT_ERRORS, *REJECTIONS) as error:  # requeuing it might delete it
-            job.source.queues.may_publish &= not isinstance(error, AccessRefused)
-            job.source.queues.warn_once(
-                f"cannot protect a message from the delivery limit of {job.source.handler.queue!r} "
+            job.queues.may_publish &= not isinstance(error, AccessRefused)
+            job.queues.warn_once(
+                f"cannot protect a message from the delivery limit of {job.handler.queue!r} "
                 f"by copying it: {type(error).__name__}"
             )
             # With a new `Job`, the end of this task does not release its slot.
@@ -105,26 +137,37 @@ class Jobs:
         return task
 
     async def _guard(self, work: Callable[[Job], Awaitable[None]], job: Job) -> None:
-        task, was_suspect = asyncio.current_task(), job.crashed
+        task, was_suspect, is_cancelled = asyncio.current_task(), job.crashed, False
+        crashes = self._sources[job.handler].crashes
         try:
             await work(job)
         except Exception as error:  # noqa: BLE001 -- the message must not stay unacked
-            logger.warning("%s will be redelivered: %s", str(job), str(error))
-            self._loop.call_later(RETRY_INTERVAL, requeue, job.message)
-        except BaseException:  # unless this is a stop, the event loop is being torn down
-            job.source.crashes.end(job, crashed=True)
+            fate = "is already settled" if job.message.acknowledged else "will be redelivered"
+            logger.warning("%s %s: %s", str(job), fate, str(error))
+            self._requeue_later(job)
+        except asyncio.CancelledError:  # a stop, or the end of the event loop
+            is_cancelled = True
+            self._requeue_later(job)
+        except BaseException:
+            crashes.end(job, crashed=True)
             raise
         finally:
             self.tasks.discard(task)
             if job.crashed is was_suspect:
-                job.source.crashes.end(job)
+                crashes.end(job, crashed=is_cancelled and has_job_ended_the_loop())
                 self.scheduler.release(job)
             else:
                 self._submit(job, first=True)
 
+    def _requeue_later(self, job: Job) -> None:
+        if not (self.stop.is_abandoned or job.message.channel.closed):
+            self.scheduler.park(job)
+            self._loop.call_later(RETRY_INTERVAL, self.scheduler.unpark, job)
+            self._loop.call_later(RETRY_INTERVAL, requeue, job.message)
+
     async def _run(self, job: Job) -> None:
         message, crash = job.message, None
-        if job.is_redelivery and job.source.handler.max_crashes is not None:
+        if job.is_redelivery and job.handler.max_crashes is not None:
             action = await self._count_crashes(job)
             if action is Action.RUN_ALONE:
                 return
@@ -135,7 +178,7 @@ class Jobs:
         self._started += 1
         if job.is_redelivery or self._started <= EARLY_STARTS:
             job.session.dialect.store_deliveries()
-        if message.expiration and self._has_expired(job):
+        if (message.expiration or job.was_held) and self._has_expired(job):
             requeue(message)  # the broker drops or dead-letters it
         elif not message.channel._directory_id:
             await self._process(job, crash)
@@ -146,7 +189,8 @@ class Jobs:
 
     async def _count_crashes(self, job: Job) -> Action:
         """Record the start of a redelivered job, unless there is evidence of an earlier crash."""
-        records, stays_alone = job.source.crashes, self._limit == 1 == len(running_workers())
+        records = self._sources[job.handler].crashes
+        stays_alone = self.scheduler.limits.concurrency == 1 == len(running_workers())
         if job.crashed is not None:
             await records.record(job, job.crashed.count + 1, self.scheduler.is_alone(job))
         elif crashed := await records.check(job, stays_alone):
@@ -161,15 +205,17 @@ class Jobs:
         return Action.RUN
 
     def _has_expired(self, job: Job) -> bool:
-        ttl, waited = str(job.message.expiration), self._loop.time() - job.received
-        return ttl.isdecimal() and waited > max(int(ttl) / 1000, POLL_INTERVAL)
+        return self._loop.time() - job.received > max(job.ttl, POLL_INTERVAL)
 
     async def _process(self, job: Job, crash: Failure | None) -> None:
         """Run the handler, publish the outcome and ack. Tracing wraps this in a span."""
-        message = job.message
-        result = crash or await self.executor.run(job.source.handler, message)
+        message, started = job.message, self._loop.time()
+        result = crash or await self.executor.run(job.handler, message)
         if isinstance(result, Failure):
             try:
+                if await self._is_interrupted(job, result, self._loop.time() - started):
+                    await self._requeue_interrupted(job, result)
+                    return
                 await self._fail(job, result)
             finally:
                 result.free_locals()
@@ -177,20 +223,46 @@ class Jobs:
             _check_lease(job)
             if message.reply_to:
                 await self._reply(job, result)
-        if not message.acknowledged:
-            message.ack()
-        elif message._state == "REQUEUED":
-            job.source.queues.rules.handler_requeues = True
+        try:
+            if self.prefetch.is_outdated:
+                await self.prefetch.update()
+        finally:
+            if not message.acknowledged:
+                message.ack()
+            elif message._state == "REQUEUED":
+                job.queues.rules.handler_requeues = True
+
+    async def _is_interrupted(self, job: Job, failure: Failure, seconds: float) -> bool:
+        """Return whether a stop may have caused a failure, and the job can be requeued instead."""
+        is_deliberate = failure.is_permanent or (failure.expected_as and job.message.reply_to)
+        if is_deliberate or job.message.acknowledged or not job.queues.keeps_requeued:
+            return False
+        return not self.stop.is_abandoned and await self.stop.may_have_caused(failure, seconds)
+
+    async def _requeue_interrupted(self, job: Job, failure: Failure) -> None:
+        logger.warning(
+            "%s failed during a stop, so it is requeued: %s %r", str(job), failure.name,
+            failure.text,
+        )  # fmt: skip
+        await self.stop.consumers_cancelled.wait()
+        self.hand_back(job)
 
     async def _fail(self, job: Job, failure: Failure) -> None:
-        if self.is_abandoned:
+        if self.stop.is_abandoned:
             raise asyncio.CancelledError
-        _check_lease(job)
         if job.message._state == "REQUEUED":  # a retry would duplicate it
             logger.warning(
                 "the handler requeued %s and then failed", str(job), exc_info=failure.for_logging
             )
-            return
+        elif job.message.acknowledged:  # no redelivery replaces the outcome after an outage
+            publish = partial(self._publish_failure, job, failure)
+            await self._sessions.retry(publish, TEMPORARY_ERRORS, lambda *_: None)
+        else:
+            _check_lease(job)
+            await self._publish_failure(job, failure, job.session)
+
+    async def _publish_failure(self, job: Job, failure: Failure, session: Session) -> None:
+        job.session = session
         outcome = Outcome(job)
         publish = {
             Action.REPLY_WITH_ERROR: outcome.reply_with,
@@ -213,10 +285,9 @@ class Jobs:
 
         def park_if_blocked() -> None:
             nonlocal timer
-            if job.session.blocked is not None and len(self._parked) < MAX_PARKED:
-                self._parked.add(job)
-                self.scheduler.release(job)
-                job.source.exceed_prefetch()
+            if job.session.blocked is not None and len(self.scheduler.parked) < MAX_PARKED:
+                self.scheduler.park(job)
+                self._sources[job.handler].exceed_prefetch()
             else:
                 timer = self._loop.call_later(POLL_INTERVAL, park_if_blocked)
 
@@ -225,14 +296,14 @@ class Jobs:
             await publishing
         finally:
             timer.cancel()
-            self._parked.discard(job)
+            self.scheduler.unpark(job)
 
 
 def _crash_of(job: Job) -> Failure:
     failure = Failure.of(
         WorkerCrashed(
             "the worker died or lost its lease while it was handling this message, "
-            f"and max_crashes={job.source.handler.max_crashes} is reached"
+            f"and max_crashes={job.handler.max_crashes} is reached"
         )
     )
     failure.is_permanent = True

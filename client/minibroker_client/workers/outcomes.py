@@ -32,8 +32,8 @@ from ..support.message_groups import DEDUPLICATION_HEADER
 from ..support.sqs_arguments import DELAY_HEADER
 from .common import logger
 from .failures import Failure
+from .job import Job
 from .models import to_plain
-from .scheduling import Job
 
 REPLY_QUEUE_PREFIX = "rpc-reply-"
 FULL_QUEUE_DELAY = 1000
@@ -61,8 +61,8 @@ class Outcome:
     """Publishes the result of one attempt. The message may be acked when a method has returned."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._session, self._queues = job, job.session, job.source.queues
-        self._handler, self._attempt = job.source.handler, job.history.attempt
+        self._job, self._session, self._queues = job, job.session, job.queues
+        self._handler, self._attempt = job.handler, job.history.attempt
         # The handler may have changed the headers, properties or body of its own message object.
         self._message = message = IncomingMessage(job.message._delivery, job.message.channel)  # type: ignore[arg-type]  # never settled
         # A handler may have copied these headers from a message of another queue.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 from minibroker.common.worker_headers import DEAD_SUFFIX, RETRY_INFIX
@@ -39,6 +40,8 @@ class HandlerQueues:
         self.may_publish = True
         """False once the broker has refused the worker a copy for lack of permission."""
         self.rules = Rules(handler.retries, handler.max_crashes)
+        self.message_ttl = self.consumer_timeout = inf
+        """The limits in the arguments of the work queue and its consumer, in seconds."""
         self._settings: dict[str, Any] | None = None
         self._dead_letter_arguments: dict[str, Any] = {}
         self._delay_queues: dict[tuple[int, int], str] = {}
@@ -63,6 +66,13 @@ class HandlerQueues:
             return "it limits deliveries, and the worker may not publish copies"
         found = [name for name in NEED_THEIR_CONSUMER if self._settings.get(name)]
         return f"it is declared with {found[0]}" if found else None
+
+    @property
+    def keeps_requeued(self) -> bool:
+        """Whether a message that a stopping worker requeues is delivered to the next worker."""
+        known = self._settings or {}
+        is_stream = known.get(QUEUE_TYPE) == "stream"
+        return not (is_stream or known.get("exclusive") or known.get("auto_delete"))
 
     @property
     def _is_temporary(self) -> bool:
@@ -130,7 +140,10 @@ class HandlerQueues:
         rules.lowest_delivery_limit = dialect.lowest_delivery_limit(name, known)
         rules.is_ordered = bool(known.get("x-single-active-consumer"))
         rules.has_dead_letter_exchange = "x-dead-letter-exchange" in known
-        rules.has_consumer_timeout = dialect.has_consumer_timeout or "x-consumer-timeout" in known
+        with_consumer = {**known, **(self.handler.consumer_arguments or {})}
+        self.message_ttl = _seconds(known.get("x-message-ttl"))
+        self.consumer_timeout = _seconds(with_consumer.get("x-consumer-timeout"))
+        rules.has_consumer_timeout = dialect.has_consumer_timeout or self.consumer_timeout < inf
 
     async def _declare_dead_letter_queue(self, session: Session) -> None:
         name, arguments = self.dead_letters, self._dead_letter_arguments
@@ -203,6 +216,10 @@ async def _settings_of(session: Session, queue: Queue) -> dict[str, Any] | None:
         if (actual := await session.dialect.read_settings(queue.name, given)) is not None:
             return actual
     return given or None
+
+
+def _seconds(milliseconds: object) -> float:
+    return milliseconds / 1000 if isinstance(milliseconds, int) else inf
 
 
 def _delivery_limit(session: Session, settings: dict[str, Any]) -> int | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
 from math import inf
 
@@ -15,12 +15,15 @@ from minibroker.common.stop_flag import StopFlag
 from ..lifecycle.reconnect import TEMPORARY_ERRORS
 from .common import GRACE, first_of, logger
 from .handlers import Handler
+from .job import Job
 from .jobs import Jobs
 from .sessions import Sessions
 from .sources import Source
+from .stopping import current_run, is_process_ending
 from .subscriptions import Consumers
 
-_current_run: ContextVar[WorkerRun | None] = ContextVar("current_run", default=None)
+EXIT_WAIT = 0.5
+"""Seconds that an exit waits for the outcome of a job that has been acked early."""
 
 
 class WorkerRun:
@@ -38,10 +41,10 @@ class WorkerRun:
         self._sessions = sessions
         self._stop_timeout = stop_timeout
         self._jobs, self._scheduler, self._executor = jobs, jobs.scheduler, jobs.executor
-        self._executor.on_capacity = self._set_capacity
+        self._executor.on_capacity = self._scheduler.set_capacity
         self._sources = [Source(each, jobs) for each in handlers]
         self._subscriptions = [each.subscription for each in self._sources]
-        self._stop_requested, self._stop_timed_out = asyncio.Event(), asyncio.Event()
+        self._consumers, self._stop = Consumers(sessions, self._subscriptions), jobs.stop
 
     @property
     def is_stopping(self) -> bool:
@@ -62,17 +65,18 @@ class WorkerRun:
     async def serve(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         """Handle messages until a stop is requested or an error ends the worker."""
         self._jobs.context = copy_context()
-        self._jobs.context.run(_current_run.set, self)
+        self._jobs.context.run(current_run.set, self)
         try:
             await first_of(
-                partial(self._consume, wait_for_broker, on_ready), self._stop_requested.wait
-            )
+                partial(self._consume, wait_for_broker, on_ready), self._stop.requested.wait,
+                self._jobs.prefetch.maintain, self._jobs.pipeline.supervise,
+            )  # fmt: skip
         finally:
             try:
                 self.request_stop()
                 for source in self._sources:  # at once, because SIGKILL may follow the signal
                     source.crashes.on_stop()
-                await first_of(self._finish_handlers, self._stop_timed_out.wait)
+                await first_of(self._finish_handlers, self._stop.timed_out.wait)
                 await self._abandon_handlers()
             finally:
                 self._scheduler.end_isolation()
@@ -80,12 +84,14 @@ class WorkerRun:
                 await first_of(self._sessions.close, self._wait_past_stop_timeout)
                 self.finished = True
 
-    def request_stop(self, timeout: float | None = None) -> None:
+    def request_stop(self, timeout: float | None = None, is_signal: bool = False) -> None:
         """Begin a graceful stop. Any thread or signal handler may call this, more than once.
 
         The earliest deadline applies. A `timeout` of `None` sets the default one, unless the worker
         is already stopping.
         """
+        if is_signal or is_process_ending():
+            self._stop.ends_process = True
         if timeout is None:
             if self.is_stopping:
                 return
@@ -94,27 +100,35 @@ class WorkerRun:
         self._scheduler.is_stopping = True
         self.stop_flag.set()
         with suppress(RuntimeError):  # the loop is closed
-            self.loop.call_soon_threadsafe(self._stop_requested.set)
-            self.loop.call_soon_threadsafe(self.loop.call_later, timeout, self._stop_timed_out.set)
+            self.loop.call_soon_threadsafe(self._stop.requested.set)
+            self.loop.call_soon_threadsafe(self.loop.call_later, timeout, self._stop.timed_out.set)
 
     @property
     def is_inside_handler(self) -> bool:
         """Whether the caller is one of this run's handlers, and so cannot wait for the stop."""
-        return _current_run.get() is self
+        return current_run.get() is self
 
-    def _set_capacity(self, capacity: int) -> None:
-        self._scheduler.limit = capacity
-        self._scheduler.dispatch()
+    async def before_exit(self) -> None:
+        """Keep the end of the process from counting as a crash or a failure of the running jobs.
+
+        The worker keeps running, because the application's own exit handler may still stop it.
+        """
+        self._stop.ends_process = self._consumers.is_final = True
+        for source in self._sources:
+            source.crashes.on_stop()
+        await asyncio.gather(*(each.crashes.flush() for each in self._sources))
+        running = (each for each in self._scheduler.running if isinstance(each, Job))
+        if any(each.message.acknowledged for each in running):
+            await asyncio.wait(self._jobs.tasks, timeout=EXIT_WAIT)
 
     async def _consume(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         await self._executor.start()
-        consumers = Consumers(self._sessions, self._subscriptions)
-        await consumers.start(TEMPORARY_ERRORS if wait_for_broker else ())
+        await self._consumers.start(TEMPORARY_ERRORS if wait_for_broker else ())
         for each in self._subscriptions:
             logger.info("consuming from %s", each.description)
         on_ready()
         try:
-            await consumers.keep_alive()
+            await self._consumers.keep_alive()
         except Exception:  # after `start`, there is no caller to receive the error
             logger.exception("the worker is stopping because it cannot restore a consumer")
             raise
@@ -122,6 +136,7 @@ class WorkerRun:
     async def _finish_handlers(self) -> None:
         logger.info("stopping after the running handlers have finished")
         await asyncio.gather(*(each.stop() for each in self._subscriptions))
+        self._stop.consumers_cancelled.set()
         for each in self._sources:
             each.hand_back()
         while tasks := [each for each in self._jobs.tasks if not each.done()]:
@@ -129,7 +144,7 @@ class WorkerRun:
 
     async def _abandon_handlers(self) -> None:
         """Cancel the handlers that are still running, and requeue all unacked messages."""
-        self._jobs.is_abandoned = True
+        self._stop.is_abandoned = True
         with suppress(TimeoutError):
             async with asyncio.timeout(GRACE):
                 if tasks := self._jobs.tasks:
@@ -141,5 +156,5 @@ class WorkerRun:
                     await each.close()
 
     async def _wait_past_stop_timeout(self) -> None:
-        await self._stop_timed_out.wait()
+        await self._stop.timed_out.wait()
         await asyncio.sleep(GRACE)

@@ -4,97 +4,61 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections import deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from minibroker.common.jobs import JOB, Handling
-from minibroker.common.worker_headers import (
-    DELIVERY_COUNT,
-    EARLIER_DELIVERIES,
-    ORIGINAL_QUEUE,
-    RETRY_COUNT,
-)
-
-from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import POLL_INTERVAL
-from .policy import Action, Crashed, Event, History, decide
-
-if TYPE_CHECKING:
-    from ..aio.async_message import IncomingMessage
-    from .sessions import Session
-    from .sources import Source
+from .handlers import Handler
+from .job import Job
 
 _isolation = threading.Lock()
 """Held while a suspect runs, because it can kill the process's other workers too."""
 
 
-@dataclass(slots=True, eq=False)
-class Job:
-    """A delivered message, from its arrival until it is settled."""
+@dataclass(slots=True, frozen=True)
+class Limits:
+    """The worker's arguments that govern its slots and its waiting jobs."""
 
-    source: Source
-    session: Session
-    message: IncomingMessage
-    received: float
-    is_redelivery: bool = False
-    crashed: Crashed | None = None
-    """The evidence that makes the job a suspect, which runs alone."""
-
-    @property
-    def history(self) -> History:
-        """The counters in the message as it was received, which a handler cannot change."""
-        headers = self.message._delivery.message.properties.headers or {}
-
-        def count(name: str) -> int:
-            return max(value, 0) if isinstance(value := headers.get(name), int) else 0
-
-        # A handler may have copied the retry count from a message of another queue.
-        is_own = headers.get(ORIGINAL_QUEUE) == self.source.handler.queue
-        return History(
-            1 + is_own * count(RETRY_COUNT), count(DELIVERY_COUNT), count(EARLIER_DELIVERIES),
-            bool(self.message.reply_to),
-        )  # fmt: skip
-
-    def handling(self, role: int = JOB) -> Handling:
-        """Return a context whose publishes are admitted into the job's full data directory."""
-        return Handling(self.message.channel._directory_id, role)
-
-    def decide(self, event: Event) -> Action:
-        """Return the policy's action for an event."""
-        return decide(event, self.history, self.source.queues.rules)
-
-    def __str__(self) -> str:
-        text, message_id = f"a message from {self.source.handler.queue!r}", self.message.message_id
-        return f"{text} (ID {message_id!r})" if message_id else text
+    concurrency: int
+    prefetch: int
+    max_wait: float
+    has_default_wait: bool
+    """Whether the worker may choose shorter waits than `max_wait`, which the user has not set."""
 
 
 @dataclass(slots=True, eq=False)
 class Fetch:
     """A paused queue's request for a slot."""
 
-    source: Source
+    handler: Handler
     granted: asyncio.Future[None]
 
 
 class Scheduler:
-    """Assigns slots in the order of arrival, within the worker's and each handler's limit."""
+    """Assigns slots to the queues in turn, within the worker's and each handler's limit."""
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        limit: int,
-        max_wait: float,
-        start: Callable[[Job], object],
+        self, loop: asyncio.AbstractEventLoop, limits: Limits, start: Callable[[Job], object]
     ) -> None:
-        self.loop, self.limit, self.max_wait = loop, limit, max_wait
+        self.loop, self.limits = loop, limits
+        self.capacity = limits.concurrency
+        """The number of usable slots."""
         self.running: set[Job | Fetch] = set()
         """The holders of the slots."""
+        self.used: defaultdict[Handler, int] = defaultdict(int)
+        """The number of slots that each handler has."""
+        self.parked: set[Job] = set()
+        """The jobs that have run and have given up their slots, but cannot be settled yet."""
+        self.holds_back: Callable[[Handler], bool] = lambda _: False
         self.is_stopping = False
+        self.changed = asyncio.Event()
+        """Set when the result of `wanted_deliveries` may have changed."""
+        self._is_adjusted = False
+        """Whether the latest such result was not simply the number of slots."""
         self._start = start
-        self._waiting: deque[Job | Fetch] = deque()
+        self._waiting: OrderedDict[Handler, deque[Job | Fetch]] = OrderedDict()
+        """The claims of each queue that has any. The first queue is next."""
         self._suspects: deque[Job] = deque()
         """The waiting suspects. No other job starts until they have run."""
         self._isolated: Job | None = None
@@ -105,31 +69,72 @@ class Scheduler:
         if isinstance(claim, Job) and claim.crashed:
             self._suspects.append(claim)
             self.release(claim)
+            self.changed.set()
         elif first:
-            self._waiting.appendleft(claim)
+            self._waiting.setdefault(claim.handler, deque()).appendleft(claim)
+            self._waiting.move_to_end(claim.handler, last=False)
         else:
-            self._waiting.append(claim)
+            self._waiting.setdefault(claim.handler, deque()).append(claim)
         self.dispatch()
 
     def release(self, claim: Job | Fetch) -> None:
         """Free the slot of a claim, if it has one."""
         if claim in self.running:
             self.running.remove(claim)
-            claim.source.running -= 1
+            self.used[claim.handler] -= 1
             if claim is self._isolated:
                 self.end_isolation()
             self.dispatch()
 
-    def held(self, source: Source) -> list[Job]:
-        """Return the jobs of a queue that are waiting for a slot."""
-        claims = (*self._suspects, *self._waiting)
-        return [each for each in claims if each.source is source and isinstance(each, Job)]
+    def park(self, job: Job) -> None:
+        """Free the slot of a job that stays unacked for a while."""
+        self.parked.add(job)
+        self.changed.set()
+        self.release(job)
 
-    def withdraw(self, source: Source) -> list[Job]:
+    def unpark(self, job: Job) -> None:
+        """Forget a job that is about to be settled, if it was parked."""
+        if job in self.parked:
+            self.parked.remove(job)
+            self.changed.set()
+
+    def set_capacity(self, capacity: int) -> None:
+        """Change the number of usable slots."""
+        self.capacity = capacity
+        self.changed.set()
+        self.dispatch()
+
+    def wanted_deliveries(self) -> int:
+        """Return the number of unacked deliveries at which no further job could start."""
+        if self.is_stopping or self._suspects or self._isolated:
+            self._is_adjusted = True
+            return 0
+        lost = sum(isinstance(each, Job) and each.message.channel.closed for each in self.running)
+        stuck = [job for each in self._waiting if self._is_stuck(each) for job in self.held(each)]
+        without_slot = sum(job.uses_prefetch for job in (*stuck, *self.parked))
+        self._is_adjusted = bool(lost or without_slot)
+        usable = self.capacity - lost
+        return usable + without_slot + self.limits.prefetch if usable > 0 else 0
+
+    def _is_stuck(self, handler: Handler) -> bool:
+        """Return whether a queue could not use the slot of another queue's job."""
+        is_at_own_limit = handler.concurrency <= min(self.used[handler], self.capacity - 1)
+        return is_at_own_limit or self.holds_back(handler)
+
+    def held(self, handler: Handler) -> list[Job]:
+        """Return the jobs of a queue that are waiting for a slot."""
+        claims = (*self._suspects, *self._waiting.get(handler, ()))
+        return [each for each in claims if each.handler is handler and isinstance(each, Job)]
+
+    def withdraw(self, handler: Handler) -> list[Job]:
         """Remove the waiting jobs of a queue, and return them."""
-        removed = set(jobs := self.held(source))
+        removed = set(jobs := self.held(handler))
         self._suspects = deque(each for each in self._suspects if each not in removed)
-        self._waiting = deque(each for each in self._waiting if each not in removed)
+        if rest := deque(each for each in self._waiting.get(handler, ()) if each not in removed):
+            self._waiting[handler] = rest
+        else:
+            self._waiting.pop(handler, None)
+        self.changed.set()
         return jobs
 
     def is_alone(self, job: Job) -> bool:
@@ -145,18 +150,25 @@ class Scheduler:
 
     def dispatch(self) -> None:
         """Assign the free slots."""
+        if self._is_adjusted:
+            self.changed.set()
         if self._isolated is not None and self._isolated.message.channel.closed:
             self.end_isolation()
         if self.is_stopping or self._isolated or (self._suspects and self._isolate_suspect()):
             return
-        waiting, index = self._waiting, 0
-        while index < len(waiting) and len(self.running) < self.limit:
-            claim = waiting[index]
-            if claim.source.may_start():
-                del waiting[index]
-                self._grant(claim)
+        waiting = self._waiting
+        while waiting and len(self.running) < self.capacity:
+            for handler in waiting:
+                if self.used[handler] < handler.concurrency and not self.holds_back(handler):
+                    break
             else:
-                index += 1
+                self.changed.set()
+                return
+            claims = waiting.pop(handler)
+            claim = claims.popleft()
+            if claims:
+                waiting[handler] = claims
+            self._grant(claim)
 
     def _isolate_suspect(self) -> bool:
         """Start the first suspect once it is alone, and return whether other jobs must wait."""
@@ -164,9 +176,11 @@ class Scheduler:
         if not self._suspects:
             return False
         job = self._suspects[0]
-        has_slot = len(self.running) < self.limit and job.source.running < job.source.limit
+        has_slot = (
+            len(self.running) < self.capacity and self.used[job.handler] < job.handler.concurrency
+        )
         # A long job must not keep the other slots empty until it ends.
-        may_start = self.is_alone(job) or self.loop.time() > job.received + self.max_wait / 2
+        may_start = self.is_alone(job) or self.loop.time() > job.received + self.limits.max_wait / 2
         if self._timer is not None:
             self._timer.cancel()
         if has_slot and may_start and _isolation.acquire(blocking=False):
@@ -180,15 +194,8 @@ class Scheduler:
         if claim.granted.cancelled() if isinstance(claim, Fetch) else claim.message.channel.closed:
             return
         self.running.add(claim)
-        claim.source.running += 1
+        self.used[claim.handler] += 1
         if isinstance(claim, Fetch):
             claim.granted.set_result(None)
         else:
             self._start(claim)
-
-
-def requeue(message: IncomingMessage) -> None:
-    """Requeue a message with a nack, which RabbitMQ 4.3 does not count as a failed delivery."""
-    with suppress(*TRANSPORT_ERRORS):
-        if not (message.channel.closed or message.acknowledged):
-            message.channel.nack(message._delivery.tag)

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, TypeAlias
 
 from ..aio.async_connection import Connection
@@ -25,6 +26,7 @@ from ..transport.base import EmbeddedBroker
 from .channel_pool import ChannelPool
 from .common import logger
 from .dialects import dialect_for
+from .stalls import StallWatch
 
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
 
@@ -36,10 +38,11 @@ class Session:
         self.connection, self.pool = connection, ChannelPool(connection)
         self.dialect = dialect_for(self.pool, connection._shell, connection._urls)
         self.last_outage = last_outage
-        """The Unix time at which the broker was last found down, which is no job's fault."""
+        """The Unix time of the latest outage or connection reset, which is no job's fault."""
         connection._on_lease_lost = _log_lost_lease
-        self.consumes = False
-        """Whether the connection carries acks, which a blocked publish must not hold up."""
+        self.opened = asyncio.get_running_loop().time()
+        self._stalls: StallWatch | None = None
+        """Set once the connection carries acks, which a blocked publish must not hold up."""
         self._publisher: ChannelPool | None = None
         self._opening_publisher = asyncio.Lock()
 
@@ -48,13 +51,26 @@ class Session:
         """The reason why the broker is blocking this session's publishes, if it is."""
         return (self._publisher or self.pool).connection._shell.blocked
 
+    def on_consuming(self) -> None:
+        """Prepare the connection for consumers."""
+        self._stalls = self._stalls or StallWatch(self.dialect.tolerated_stall)
+        self.dialect.on_consuming()
+
+    @cached_property
+    def was_outage(self) -> bool:
+        """Whether the connection, which has just been lost, ended through no fault of a job.
+
+        A job can end a connection only by freezing the process, as when it holds the GIL.
+        """
+        return self.dialect.was_shut_down() or not (self._stalls and self._stalls.has_stalled())
+
     async def publisher(self) -> ChannelPool:
         """Return the pool to publish on.
 
         During a resource alarm, a broker stops reading from a socket after its first publish. A
         consumer therefore publishes on a second connection, so that its acks can end the alarm.
         """
-        if not self.consumes:
+        if self._stalls is None:
             return self.pool
         async with self._opening_publisher:
             is_open = self._publisher is not None and self._publisher.connection.connected
@@ -85,6 +101,8 @@ class Session:
 
     async def close(self) -> None:
         """Close the connections. If this is cancelled, stop waiting for the broker."""
+        if self._stalls is not None:
+            self._stalls.close()
         connections = {each.connection for each in (self.pool, self._publisher) if each}
         await asyncio.gather(*map(_close, connections))
 
@@ -166,7 +184,7 @@ class Sessions:
 
     async def _reconnect(self) -> Session:
         lost = self._current
-        if lost and lost.dialect.was_outage():
+        if lost and lost.was_outage:
             self._last_outage = time.time()
         await self.close()
         if lost:

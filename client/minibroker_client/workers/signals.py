@@ -75,7 +75,9 @@ class _Listener:
         self.signalled = runs
         is_in_hurry = all(run.is_stopping for run in self.foreground)
         for run in runs:
-            run.request_stop(0 if index or (is_in_hurry and run.is_stopping) else None)
+            run.request_stop(
+                0 if index or (is_in_hurry and run.is_stopping) else None, is_signal=True
+            )
         # `Thread.start` blocks, which gevent forbids in a signal handler.
         _thread.start_new_thread(exit_if_stuck, (runs, self._main_loop))
 

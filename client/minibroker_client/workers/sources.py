@@ -1,9 +1,11 @@
 """Receives a queue's messages, and holds those for which no slot is free.
 
-Each queue has a consumer with a prefetch limit of its own, so a worker can receive more messages
-than it has slots. They wait in the worker, and the limit stops further deliveries. Handing them
-back is the last resort. The consumer is then paused, because they would return at once, and the
-queue is read with `basic.get`, one message for each free slot, until waits are short again.
+RabbitMQ has a prefetch limit only for each consumer, so a worker can receive more messages than it
+has slots. They wait in the worker, and the limit stops further deliveries. Handing them back is the
+last resort. The consumer is then paused, because they would return at once, and the queue is read
+with `basic.get`, one message for each free slot, until waits are short again.
+
+Under a `SharedPrefetch`, only a few messages are held, such as the one that follows an early ack.
 """
 
 from __future__ import annotations
@@ -17,11 +19,12 @@ from typing import TYPE_CHECKING
 
 from ..exceptions import AccessRefused, NotFound
 from ..support.reply_texts import is_queue_unavailable
-from .common import RETRY_INTERVAL, first_of
+from .common import MAX_PREFETCH, POLL_INTERVAL, RETRY_INTERVAL, first_of
 from .crashes import CrashRecords
+from .job import Job
 from .policy import Action, Overdue
 from .queues import HandlerQueues
-from .scheduling import Fetch, Job
+from .scheduling import Fetch
 from .subscriptions import Subscription
 
 if TYPE_CHECKING:
@@ -33,6 +36,10 @@ if TYPE_CHECKING:
 
 REQUEST_WAIT = 1.0
 """Seconds that a caller waits for a busy worker, if another worker may be idle."""
+JOB_WAIT = 5.0
+"""The default for a job without a caller. The other worker may be just as busy."""
+HOLD_FRACTION = 0.1
+"""The part of its consumer timeout or TTL for which a job may be held."""
 QUORUM_KEEPALIVE_ROUNDS = 120
 """A quorum queue counts only a fetch as use. That costs a delivery, so it is done rarely."""
 
@@ -42,62 +49,71 @@ class Source:
 
     def __init__(self, handler: Handler, jobs: Jobs) -> None:
         self.handler, self.queues = handler, HandlerQueues(handler)
-        self.limit = handler.concurrency or jobs.scheduler.limit
-        self.running = 0
-        self.later_steps: set[Source] = set()
-        """The queues that must be drained before this one starts another job; see `Pipeline`."""
-        self.session: Session | None = None
-        """The session of the latest delivery."""
-        self.is_last_step = False
-        """Whether the latest job has published nothing to a full data directory."""
-        self.is_growing = False
-        """Whether the latest job on a full directory has sent the next step more than it took."""
-        jobs.pipeline.steps[handler.queue] = self
-        self.crashes = CrashRecords(self.queues, self.limit)
-        self.subscription = Subscription(
-            f"queue {handler.queue!r}", self.queues.declare, self._receive, self.limit,
-            None if handler.definition is None else handler.definition.consumer_arguments,
-            on_started=jobs.scheduler.dispatch, supervise=self._supervise, is_worker=True,
-        )  # fmt: skip
         self._jobs, self._scheduler, self._loop = jobs, jobs.scheduler, jobs.scheduler.loop
+        self._limits = limits = jobs.scheduler.limits
+        self._job_wait = JOB_WAIT if limits.has_default_wait else limits.max_wait
+        self.prefetch = min(handler.concurrency + limits.prefetch, MAX_PREFETCH)
+        self.crashes = CrashRecords(self.queues, self.prefetch)
+        self.subscription = Subscription(
+            f"queue {handler.queue!r}", self._prepare, self._receive, self.prefetch,
+            handler.consumer_arguments, on_started=jobs.scheduler.dispatch,
+            supervise=self._supervise, is_worker=True,
+        )  # fmt: skip
+        jobs.add_source(self)
         self._next_check = inf
         self._timer: asyncio.TimerHandle | None = None
         self._check_due, self._paused = asyncio.Event(), asyncio.Event()
-        self.later_steps_changed = asyncio.Event()
         self._tolerated_wait = inf
         """The wait that caused the pause. The consumer resumes once waits are shorter."""
 
-    def may_start(self) -> bool:
-        """Return whether the queue may take a free slot."""
-        return self.running < self.limit and not self._jobs.pipeline.holds_back(self)
-
     def hold(self, job: Job) -> None:
         """Limit the wait of a job that has no slot."""
+        job.was_held = True
         self._check_at(self._deadline(job))
 
     def hand_back(self) -> None:
         """Return the waiting jobs to the queue, if that is safe. The consumer must be cancelled."""
         if self.queues.pause_obstacle is None:
-            for job in self._scheduler.withdraw(self):
+            for job in self._scheduler.withdraw(self.handler):
                 self._jobs.hand_back(job)
 
     def exceed_prefetch(self) -> None:
         """Fetch further messages, because finished jobs are using up the prefetch limit."""
-        if not self._scheduler.held(self) and self._may_pause():
-            self._tolerated_wait = self._scheduler.max_wait
+        if not self._scheduler.held(self.handler) and self._may_pause():
+            self._tolerated_wait = self._limits.max_wait
             self._paused.set()
 
-    def _receive(self, session: Session, message: IncomingMessage, first: bool = False) -> None:
-        self.session = session
-        self._jobs.admit(Job(self, session, message, self._loop.time()), first)
+    async def _prepare(self, session: Session) -> str:
+        await self.crashes.on_consumer_lost(session)
+        queue = await self.queues.declare(session)
+        self._jobs.pipeline.session = session
+        await self._jobs.prefetch.prepare(session.dialect)
+        return queue
+
+    def _receive(self, session: Session, message: IncomingMessage) -> None:
+        self._jobs.admit(Job(self.handler, self.queues, session, message, self._loop.time()))
+
+    async def _get(self, session: Session, channel: Channel) -> Job | None:
+        if (message := await channel.get(self.handler.queue)) is None:
+            return None
+        return Job(self.handler, self.queues, session, message, self._loop.time(), is_fetched=True)
 
     def _deadline(self, job: Job) -> float:
-        message, wait = job.message, self._scheduler.max_wait
-        if wait < inf and message.reply_to:
-            wait = min(wait, REQUEST_WAIT)
-        if wait < inf and (ttl := message.expiration) and str(ttl).isdecimal():
-            wait = min(wait, int(ttl) / 1000 / 2)  # the other half is left for another worker
+        """Return the time from which a held job is handed back if another worker may be idle."""
+        # A job that was handed back may pass through several busy workers.
+        is_urgent = job.message.reply_to or (job.is_redelivery and self._limits.has_default_wait)
+        if (wait := self._longest_wait(job)) < inf:  # half of the TTL is left for the other worker
+            wait = min(wait, REQUEST_WAIT if is_urgent else self._job_wait, job.ttl / 2)
         return job.received + wait
+
+    def _longest_wait(self, job: Job) -> float:
+        """Return the seconds after which a held job is handed back even without another worker."""
+        if (wait := self._limits.max_wait) == inf:
+            return wait
+        limit = self.queues.consumer_timeout
+        if self._limits.has_default_wait:  # only the broker has the time at which a job expires
+            limit = min(limit, self.queues.message_ttl if job.message.reply_to else job.ttl)
+        return min(wait, max(limit * HOLD_FRACTION, POLL_INTERVAL))
 
     def _check_at(self, time: float) -> None:
         if time < self._next_check:
@@ -119,7 +135,6 @@ class Source:
                 partial(self._limit_waits, session),
                 partial(self._fetch_while_paused, session, channel),
                 self.crashes.maintain,
-                partial(self._jobs.pipeline.supervise, self, session),
             )
         except NotFound as error:
             if self._paused.is_set() and session.dialect.has_policies:
@@ -127,15 +142,14 @@ class Source:
             raise
         finally:
             self._paused.clear()
-            self.crashes.on_consumer_lost()
             if not self._scheduler.is_stopping:  # the broker redelivers them
-                self._scheduler.withdraw(self)
+                self._scheduler.withdraw(self.handler)
 
     async def _limit_waits(self, session: Session) -> None:
         while await self._check_due.wait():
             self._check_due.clear()
             self._next_check = inf
-            if job := min(self._scheduler.held(self), key=self._deadline, default=None):
+            if job := min(self._scheduler.held(self.handler), key=self._deadline, default=None):
                 await self._check_wait(session, job)
 
     async def _check_wait(self, session: Session, job: Job) -> None:
@@ -144,18 +158,19 @@ class Source:
             return
         own = self.subscription.is_consuming
         has_idle_consumer = await session.dialect.has_idle_consumer(self.handler.queue, own)
-        now, max_wait = self._loop.time(), self._scheduler.max_wait
-        held = self._scheduler.held(self)
-        waited = now - min(each.received for each in (job, *held))
+        now = self._loop.time()
+        held = self._scheduler.held(self.handler)
+        left = min(each.received + self._longest_wait(each) for each in (job, *held)) - now
         if job not in held:
             self._check_due.set()
-        elif job.decide(Overdue(has_idle_consumer, waited >= max_wait)) is Action.HOLD:
-            # The interval doubles, but a check is due at each multiple of `max_wait`.
-            self._check_at(now + min(waited, max_wait - waited % max_wait))
+        elif job.decide(Overdue(has_idle_consumer, left <= 0)) is Action.HOLD:
+            interval = min(max(now - job.received, POLL_INTERVAL), self._job_wait)  # it doubles
+            self._check_at(now + (min(interval, left) if left > 0 else interval))
         elif self._may_pause():
             await self.subscription.cancel()
             self.hand_back()
-            self._tolerated_wait = self._deadline(job) - job.received
+            is_rare = self._jobs.prefetch.is_exact
+            self._tolerated_wait = inf if is_rare else self._deadline(job) - job.received
             self._paused.set()
 
     async def _fetch_while_paused(self, session: Session, channel: Channel) -> None:
@@ -169,15 +184,15 @@ class Source:
     async def _fetch_some(self, session: Session, channel: Channel) -> float:
         """Return how long the next messages had to wait for slots, or -1 if the queue is empty."""
         waited = 0.0
-        for _ in range(2 * self.limit):  # as many as run and wait with a consumer
-            fetch, since = Fetch(self, self._loop.create_future()), self._loop.time()
+        for _ in range(2 * self.handler.concurrency):  # as many as run and wait with a consumer
+            fetch, since = Fetch(self.handler, self._loop.create_future()), self._loop.time()
             self._scheduler.submit(fetch)
             try:
                 await self._keep_queue_alive(session, channel, fetch.granted)
                 waited += self._loop.time() - since
-                if (message := await channel.get(self.handler.queue)) is None:
+                if (job := await self._get(session, channel)) is None:
                     return -1
-                self._receive(session, message, first=True)
+                self._jobs.admit(job)
             finally:
                 fetch.granted.cancel()
                 self._scheduler.release(fetch)
@@ -195,8 +210,8 @@ class Source:
             with suppress(AccessRefused):
                 is_unused = not (await session.pool.declare(name, passive=True)).consumer_count
                 is_due = self.queues.is_quorum and not rounds % QUORUM_KEEPALIVE_ROUNDS
-                if is_due and is_unused and (message := await channel.get(name)):
-                    self._jobs.hand_back(Job(self, session, message, self._loop.time()))
+                if is_due and is_unused and (job := await self._get(session, channel)):
+                    self._jobs.hand_back(job)
 
     def _report_expiry(self, error: NotFound) -> None:
         if not is_queue_unavailable(error):

@@ -42,7 +42,7 @@ class Stoppable(Protocol):
         """Whether a handler may still be running after its time limit or the stop's deadline."""
         ...
 
-    def request_stop(self, timeout: float | None = None) -> None:
+    def request_stop(self, timeout: float | None = None, is_signal: bool = False) -> None:
         """Begin a graceful stop."""
         ...
 

@@ -126,6 +126,8 @@ class Consumers:
         self.subscriptions = subscriptions
         self.error: BaseException | None = None
         """The reason why a consumer is missing, if an attempt to start it has failed."""
+        self.is_final = False
+        """Whether lost consumers stay lost, because the process is exiting."""
         self._sessions = sessions
         self._is_restoring = False
 
@@ -142,6 +144,8 @@ class Consumers:
         while True:
             watching = [each.lost for each in self.subscriptions if each.lost]
             done, _ = await asyncio.wait(watching, return_when=asyncio.FIRST_COMPLETED)
+            if self.is_final:
+                return
             reason = done.pop().result()
             logger.warning("lost the consumer of %s: %s", _describe(self._missing()), reason)
             await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
@@ -150,8 +154,7 @@ class Consumers:
         return [each for each in self.subscriptions if not each.is_connected]
 
     async def _attempt(self, session: Session) -> None:
-        session.consumes = True
-        session.dialect.on_consuming()
+        session.on_consuming()
         if self._is_restoring:  # a queue that cannot be restored must not delay the others
             starts = [each.start(session) for each in self._missing()]
             for error in filter(None, await asyncio.gather(*starts, return_exceptions=True)):

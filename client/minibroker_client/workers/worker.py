@@ -13,7 +13,7 @@ from ..aio.undo import result_of
 from ..compression import get_encoder
 from ..queue import Queue
 from . import signals
-from .common import first_of, is_child_process, logger
+from .common import MAX_PREFETCH, first_of, is_child_process, logger
 from .execution import Executor
 from .execution.local import LocalExecutor
 from .failures import ErrorRules
@@ -29,18 +29,17 @@ from .jobs import Jobs
 from .models import model_of
 from .options import ConnectionOptions, check_names
 from .running import WorkerRun
+from .scheduling import Limits
 from .sessions import Sessions, Url, memory_broker_name
 
 Function = TypeVar("Function", bound=Callable[[Any], Any])
-MAX_CONCURRENCY = 65535
-"""The largest prefetch limit that AMQP can express."""
 
 
 class _Default(int):
     """A default value that can be distinguished from the same number in an argument."""
 
 
-ONE_PER_PROCESS = _Default(1)
+ONE_PER_PROCESS, DEFAULT_WAIT = _Default(1), _Default(30)
 
 
 class BaseWorker:
@@ -55,7 +54,8 @@ class BaseWorker:
         processes: int | None = None,
         initializer: Callable[[], object] | None = None,
         max_jobs_per_child: int | None = None,
-        max_wait: Delay | None = 30,
+        prefetch: int = 0,
+        max_wait: Delay | None = DEFAULT_WAIT,
         **connection_options: Unpack[ConnectionOptions],
     ) -> None:
         check_names(self, BaseWorker.__init__, connection_options)
@@ -67,9 +67,13 @@ class BaseWorker:
             )
         if concurrency is ONE_PER_PROCESS:
             concurrency = processes or 1
-        if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
+        if type(concurrency) is not int or not 1 <= concurrency <= MAX_PREFETCH:
             raise ValueError(
-                f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, got {concurrency!r}"
+                f"concurrency must be an integer from 1 to {MAX_PREFETCH}, got {concurrency!r}"
+            )
+        if type(prefetch) is not int or not 0 <= prefetch <= MAX_PREFETCH:
+            raise ValueError(
+                f"prefetch must be an integer from 0 to {MAX_PREFETCH}, got {prefetch!r}"
             )
         if not stop_timeout >= 0:
             raise ValueError(f"stop_timeout must be 0 or more seconds, got {stop_timeout!r}")
@@ -79,7 +83,8 @@ class BaseWorker:
         self._stop_timeout = stop_timeout
         self._processes, self._initializer = processes, initializer
         self._max_jobs_per_child = max_jobs_per_child
-        self._max_wait = parse_timeout("max_wait", max_wait) or inf
+        seconds = parse_timeout("max_wait", max_wait) or inf
+        self._limits = Limits(concurrency, prefetch, seconds, max_wait is DEFAULT_WAIT)
         self._options = connection_options
         self._handlers: dict[str, Handler] = {}
         self._run: WorkerRun | None = None
@@ -200,7 +205,7 @@ class BaseWorker:
         sessions = Sessions(self.url, self._options)
         pool, loop = self._process_pool(sessions), get_loop()
         executor = pool or LocalExecutor(loop, self._concurrency)
-        jobs = Jobs(loop, self._concurrency, self._max_wait, executor)
+        jobs = Jobs(loop, self._limits, executor, sessions)
         self._run = WorkerRun(sessions, self._handlers.values(), jobs, self._stop_timeout)
         signals.register(self._run)
         return self._run
@@ -269,8 +274,11 @@ class Worker(BaseWorker):
             `start` raise. If it fails later, the worker keeps trying and is not `healthy`.
         max_jobs_per_child: Replace a child process after this many jobs, for example to free leaked
             memory. Requires `processes`.
-        max_wait: How long a prefetched message may wait for a free slot before it is requeued for
-            other workers, in seconds. `None` never requeues a waiting message.
+        prefetch: How many jobs to fetch ahead of the free slots, to hide network latency. Such a
+            job has left its queue, so it cannot be cancelled or overtaken by a higher priority.
+        max_wait: How long a received job may wait for a free slot before it is requeued for other
+            workers, in seconds. `None` never requeues a waiting job. If this is omitted, a job is
+            also requeued after 5 seconds if another worker may be idle.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import threading
+from concurrent.futures import CancelledError
+from contextlib import suppress
 
-from .common import POLL_INTERVAL, logger
+from .common import GRACE, POLL_INTERVAL, logger
 from .execution.threads import DaemonExecutor
 from .running import WorkerRun
 from .stop_deadlines import StopWatcher
@@ -25,17 +28,28 @@ class WorkerThread:
     def _run(self) -> None:
         """Serve, and then close the loop, which an abandoned handler can delay indefinitely."""
         self._worker_run.loop.set_default_executor(DaemonExecutor())
-        runner = asyncio.Runner(loop_factory=lambda: self._worker_run.loop)
         try:
-            runner.run(self._worker_run.serve(self._wait_for_broker, self.ready.set))
-        except BaseException as error:  # noqa: BLE001 -- raised by `start_and_wait`
-            self._error = error
-        try:
-            runner.close()
+            with asyncio.Runner(loop_factory=lambda: self._worker_run.loop) as runner:
+                try:
+                    runner.run(self._worker_run.serve(self._wait_for_broker, self._on_ready))
+                except BaseException as error:  # noqa: BLE001 -- raised by `start_and_wait`
+                    self._error = error
+                    runner.close()  # here, the cancelled jobs can inspect the error
         finally:
+            atexit.unregister(self._before_exit)
             self.ready.set()
             self.ended.set()
             self._worker_run.stop_flag.set()
+
+    def _on_ready(self) -> None:
+        atexit.register(self._before_exit)  # only now, so that it precedes the transport's handler
+        self.ready.set()
+
+    def _before_exit(self) -> None:
+        run = self._worker_run
+        if self.is_alive() and not run.is_stopping:  # the thread is dead in a forked child
+            with suppress(TimeoutError, CancelledError):
+                asyncio.run_coroutine_threadsafe(run.before_exit(), run.loop).result(GRACE)
 
     def join(self, timeout: float | None = None) -> None:
         """Wait for the thread, but not for a handler that outlasts the stop timeout."""

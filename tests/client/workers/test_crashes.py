@@ -8,6 +8,7 @@ import pytest
 
 from minibroker_client import RemoteError
 from minibroker_client.workers import crashes
+from minibroker_client.workers.stalls import StallWatch
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import Gate, publish
@@ -32,8 +33,8 @@ def test_job_that_keeps_losing_its_channel_is_dead_lettered(broker, serve, gate,
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("restarted", ["worker", "broker"])
-def test_orderly_restarts_do_not_count(broker, serve, gate, restarted):
+@pytest.mark.parametrize("restarted", ["worker", "broker", "connection"])
+def test_stops_and_resets_do_not_count(broker, serve, gate, restarted):
     worker = serve(gate, concurrency=8, max_crashes=1)
     publish(broker, 7)
     for runs in range(1, 5):
@@ -43,8 +44,11 @@ def test_orderly_restarts_do_not_count(broker, serve, gate, restarted):
             worker.start()
         else:
             for connection in broker.connections():
-                broker.close_connection(connection.name, SHUTDOWN)
+                broker.close_connection(
+                    connection.name, SHUTDOWN if restarted == "broker" else "reset"
+                )
     gate.wait_for(5)
+    broker.assert_queue("jobs.crashes", ready=0)
     broker.assert_queue("jobs.dead", ready=0)
 
 
@@ -108,7 +112,10 @@ def test_record_does_not_shorten_the_consumer_timeout_of_its_job(
 
 @pytest.mark.integration
 @pytest.mark.sample(1)
-def test_only_a_crash_while_running_alone_dead_letters_a_message(broker, serve, channel, request):
+def test_only_a_crash_while_running_alone_dead_letters_a_message(
+    broker, serve, channel, request, monkeypatch
+):
+    monkeypatch.setattr(StallWatch, "has_stalled", lambda _: True)
     gates = {"healthy": Gate(), "guilty": Gate()}
     for each in gates.values():
         request.addfinalizer(each.open)

@@ -227,7 +227,6 @@ def test_ack_waits_for_the_confirm(broker, serve, channel, handler, retries, tar
     broker.assert_queue("jobs", ready=0, unacked=0)
 
 
-@pytest.mark.integration
 def test_deleted_delay_and_dead_letter_queues_are_declared_again(broker, serve, channel):
     serve(fail, retries=1)
     channel.delete_queue("jobs.retry.1s")
@@ -238,7 +237,6 @@ def test_deleted_delay_and_dead_letter_queues_are_declared_again(broker, serve, 
     assert dead_letter(broker).headers["x-attempts"] == 2
 
 
-@pytest.mark.integration
 def test_message_without_room_for_more_headers_is_dead_lettered_without_them(broker, serve):
     serve(fail, retries=1)
     headers = {"large": "x" * ((128 << 10) - 120)}
@@ -246,7 +244,6 @@ def test_message_without_room_for_more_headers_is_dead_lettered_without_them(bro
     assert dead_letter(broker).headers == headers
 
 
-@pytest.mark.integration
 def test_message_stays_in_its_queue_while_the_dead_letter_queue_is_full(
     broker, serve, channel, monkeypatch
 ):

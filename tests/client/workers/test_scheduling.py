@@ -107,7 +107,8 @@ def test_jobs_in_a_data_directory_have_no_time_limit(tmp_path, waits_checked, is
     with Broker(data=tmp_path, clock=clock, fsync="never") as broker:
         if is_shared:
             broker.share()
-        worker = Worker(f"{tmp_path.as_uri()}?shared=true" if is_shared else broker, max_wait=0.001)
+        url = f"{tmp_path.as_uri()}?shared=true" if is_shared else broker
+        worker = Worker(url, prefetch=1, max_wait=0.001)
         worker.handler("jobs")(worker.handler("mail", pass_message=True)(gate))
         with worker:
             publish(broker, "long")

@@ -28,6 +28,7 @@ class BackendDialect(Dialect):
 
     has_consumer_timeout = has_policies = has_nodes = has_delay_queues = False
     publish_timeout = None
+    shares_prefetch = True
     _missing_queue_errors = MessageReturned, NotFound, MessageNacked
 
     @property
@@ -38,6 +39,11 @@ class BackendDialect(Dialect):
     def may_hide_queues(self) -> bool:
         """Whether a forbidden queue looks like a missing one, because neither is declared."""
         return not self._backend.stores_declarations
+
+    @property
+    def tolerated_stall(self) -> float:
+        """The duration of a lease."""
+        return self._backend._inner.remote.driver.lease_seconds
 
     @property
     def _scheme(self) -> str:

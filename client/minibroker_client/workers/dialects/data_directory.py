@@ -15,10 +15,6 @@ class DirectoryDialect(Dialect):
 
     has_consumer_timeout = False
 
-    def was_outage(self) -> bool:
-        """Return whether the broker has ended, which is the only cause without heartbeats."""
-        return not self._url.heartbeat or super().was_outage()
-
     def _max_timer_delay(self) -> int:
         """Allow for an older broker process, which has timers but does not announce them."""
         return super()._max_timer_delay() or OLDER_MAX_TIMER_DELAY

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
 from minibroker.common.worker_headers import FEATURES, JOB_REQUESTS
 from minibroker.errors import MiniBrokerError
-from minibroker.model.jobs import job_features
+from minibroker.model.jobs import native_job_features
 from minibroker.wire.amqp import spec
 from minibroker.wire.job_pages import ListedJob, unpack_page
 
@@ -32,7 +32,7 @@ Page: TypeAlias = tuple[list[ListedJob], str | None]
 def announced_features(shell: Shell[Any]) -> list[str]:
     """Return the features of a broker. RabbitMQ and backends have none."""
     if isinstance(shell, LocalShell):
-        return job_features(shell._inner.inner.vhost.broker).split()
+        return native_job_features(shell._inner.inner.vhost.broker).split()
     server = shell.protocol.server_properties if isinstance(shell, SocketShell) else {}
     return str(server.get(FEATURES, "")).split()
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from minibroker.common.worker_headers import JOB_TIMERS, MAX_JOB_DELAY
+from minibroker.common.worker_headers import JOB_QOS, JOB_TIMERS, MAX_JOB_DELAY
+from minibroker.wire.amqp import spec
 
 from ...aio.shells.local import LocalShell
 from ...aio.shells.sockets import SocketShell
@@ -65,11 +66,13 @@ class Dialect:
         """Whether a queue that the user may not access looks like a missing one."""
         return False
 
-    def was_outage(self) -> bool:
-        """Return whether the lost connection was the broker's fault, and not that of a job.
+    @property
+    def tolerated_stall(self) -> float:
+        """The seconds for which a frozen process keeps its connection, or 0 for no limit."""
+        return self._shell.protocol.heartbeat if isinstance(self._shell, SocketShell) else 0
 
-        A job that holds the GIL can stop the heartbeats, so the loss alone proves nothing.
-        """
+    def was_shut_down(self) -> bool:
+        """Return whether the broker has closed the connection because it was shutting down."""
         return is_shutdown(self._shell.reason)
 
     async def before_reconnect(self) -> None:
@@ -79,6 +82,16 @@ class Dialect:
 
     def on_consuming(self) -> None:
         """Prepare the connection for consumers, which a forbidden publish must not interrupt."""
+
+    @property
+    def shares_prefetch(self) -> bool:
+        """Whether `set_shared_prefetch` is available."""
+        return JOB_QOS in announced_features(self._shell)
+
+    async def set_shared_prefetch(self, limit: int) -> None:
+        """Limit the unacked deliveries of all of the connection's consumers together."""
+        async with self._pool.channel() as channel:
+            await channel._call(spec.JobsQos(limit))
 
     @property
     def default_delivery_limit(self) -> int | None:

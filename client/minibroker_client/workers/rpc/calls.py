@@ -16,12 +16,12 @@ from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...protocol.shell import because_blocked
 from ..common import GRACE
+from ..failures import typical_of_stop
 from ..outcomes import REPLY_QUEUE_PREFIX
 from ..sessions import Session, Sessions
 from ..subscriptions import Consumers, Subscription
 
 REPLY_PREFETCH = 100
-CLOSED = "the RPC client was closed during the call"
 
 
 @dataclass(slots=True, eq=False)
@@ -75,10 +75,12 @@ class Calls:
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise TimeoutError(
+            error = TimeoutError(
                 f"no reply from queue {call.queue!r} within {call.timeout:g} seconds: "
                 f"{self._consumers.error or call.status}{because_blocked(self._sessions.blocked)}"
-            ) from None
+            )
+            # A stopping worker no longer answers the calls of its own handlers.
+            raise typical_of_stop(error, lag=0) from None
         finally:
             del self._pending[call.id]
 
@@ -138,7 +140,7 @@ class Calls:
         except Exception as error:  # noqa: BLE001 -- raised by the pending calls
             self._fail(error)
         finally:
-            self._fail(ConnectionLost(CLOSED))
+            self._fail(closed_error())
             try:
                 await self._delete_reply_queue()
             finally:
@@ -193,10 +195,15 @@ class Calls:
     async def close(self) -> None:
         """Fail the pending calls, and wait until the connection is closed."""
         if self.error is None:  # otherwise the task is already cleaning up
-            self._fail(ConnectionLost(CLOSED))
+            self._fail(closed_error())
             self._task.cancel()
         if not self._task.done():
             await asyncio.wait([self._task])
+
+
+def closed_error() -> ConnectionLost:
+    """Build the error for an operation that the closing of its client has interrupted."""
+    return typical_of_stop(ConnectionLost("the RPC client was closed during the call"))
 
 
 def _new_reply_queue_name() -> str:

@@ -6,10 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from ...exceptions import ConnectionLost
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ..sessions import Session, Sessions
-from .calls import CLOSED
+from .calls import closed_error
 
 T = TypeVar("T")
 
@@ -52,7 +51,7 @@ class Requests:
                 reason = f"{reason}: {blocked}"
             raise TimeoutError(f"{failure} within {seconds:g} seconds: {reason}")
         if task.cancelled():
-            raise ConnectionLost(CLOSED)
+            raise closed_error()
         task.result()
         return results[0]
 

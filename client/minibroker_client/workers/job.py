@@ -1,0 +1,83 @@
+"""A message that a worker has received."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+from minibroker.common.jobs import JOB, Handling
+from minibroker.common.worker_headers import (
+    DELIVERY_COUNT,
+    EARLIER_DELIVERIES,
+    ORIGINAL_QUEUE,
+    RETRY_COUNT,
+)
+
+from ..aio.async_message import IncomingMessage
+from ..lifecycle.steps import TRANSPORT_ERRORS
+from .handlers import Handler
+from .policy import Action, Crashed, Event, History, decide
+from .queues import HandlerQueues
+from .sessions import Session
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """A delivered message, from its arrival until it is settled."""
+
+    handler: Handler
+    queues: HandlerQueues
+    session: Session
+    message: IncomingMessage
+    received: float
+    is_fetched: bool = False
+    """Whether it came from `basic.get`, and not from the consumer."""
+    was_held: bool = False
+    is_redelivery: bool = False
+    crashed: Crashed | None = None
+    """The evidence that makes the job a suspect, which runs alone."""
+
+    @property
+    def history(self) -> History:
+        """The counters in the message as it was received, which a handler cannot change."""
+        headers = self.message._delivery.message.properties.headers or {}
+
+        def count(name: str) -> int:
+            return max(value, 0) if isinstance(value := headers.get(name), int) else 0
+
+        # A handler may have copied the retry count from a message of another queue.
+        is_own = headers.get(ORIGINAL_QUEUE) == self.handler.queue
+        return History(
+            1 + is_own * count(RETRY_COUNT), count(DELIVERY_COUNT), count(EARLIER_DELIVERIES),
+            bool(self.message.reply_to),
+        )  # fmt: skip
+
+    @property
+    def ttl(self) -> float:
+        """The lower of the message's and the queue's TTL, in seconds."""
+        own, ttl = str(self.message.expiration), self.queues.message_ttl
+        return min(ttl, int(own) / 1000) if own.isdecimal() else ttl
+
+    @property
+    def uses_prefetch(self) -> bool:
+        """Whether the broker counts the message toward the prefetch limits."""
+        return not (self.is_fetched or self.message.acknowledged or self.message.channel.closed)
+
+    def handling(self, role: int = JOB) -> Handling:
+        """Return a context whose publishes are admitted into the job's full data directory."""
+        return Handling(self.message.channel._directory_id, role)
+
+    def decide(self, event: Event) -> Action:
+        """Return the policy's action for an event."""
+        return decide(event, self.history, self.queues.rules)
+
+    def __str__(self) -> str:
+        text, message_id = f"a message from {self.handler.queue!r}", self.message.message_id
+        return f"{text} (ID {message_id!r})" if message_id else text
+
+
+def requeue(message: IncomingMessage) -> None:
+    """Requeue a message with a nack, which RabbitMQ 4.3 does not count as a failed delivery."""
+    with suppress(*TRANSPORT_ERRORS):
+        if not (message.channel.closed or message.acknowledged):
+            message.channel.nack(message._delivery.tag)

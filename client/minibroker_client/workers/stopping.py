@@ -1,0 +1,55 @@
+"""Distinguishes the effects of a stop from the failures and crashes of a job."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextvars import ContextVar
+from traceback import walk_tb
+
+from .common import POLL_INTERVAL
+from .failures import Failure
+
+SIGNAL_LAG = 0.1
+"""Seconds by which a signal may reach the worker later than a program that its handler runs."""
+SHORTEST_PROGRAM = 0.001
+"""A job that fails within this many seconds has not been waiting for another program."""
+current_run: ContextVar[object] = ContextVar("current_run", default=None)
+"""In a job and in the tasks that it has created: the job's `WorkerRun`."""
+
+
+class Stop:
+    """The progress of a worker's stop."""
+
+    def __init__(self) -> None:
+        self.requested, self.timed_out = asyncio.Event(), asyncio.Event()
+        self.consumers_cancelled = asyncio.Event()
+        self.ends_process = False
+        """Whether the cause is a signal or an exit, which can make any job fail."""
+        self.is_abandoned = False
+        """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
+
+    async def may_have_caused(self, failure: Failure, job_seconds: float) -> bool:
+        """Return whether a stop explains a failure. The failure can arrive first, so this waits."""
+        is_typical = failure.stop_lag is not None
+        lag = failure.stop_lag or min(job_seconds, SIGNAL_LAG)  # quick failures stay quick
+        while lag > SHORTEST_PROGRAM and not (self.ends_process or self.requested.is_set()):
+            # The test kit's clock waits for a sleeping job, but not for one that awaits an event.
+            await asyncio.sleep(min(lag, POLL_INTERVAL))
+            lag -= POLL_INTERVAL
+        return self.ends_process or (is_typical and self.requested.is_set())
+
+
+def is_process_ending() -> bool:
+    """Return whether the caller is handling an exit or Ctrl-C. In asyncio, that cancels a task."""
+    return isinstance(sys.exception(), KeyboardInterrupt | SystemExit | asyncio.CancelledError)
+
+
+def has_job_ended_the_loop() -> bool:
+    """Return whether the event loop is being torn down after a `sys.exit` in a job's subtask."""
+    if not isinstance(error := sys.exception(), SystemExit | KeyboardInterrupt):
+        return False
+    for frame, _ in walk_tb(error.__traceback__):
+        if isinstance(callback := frame.f_locals.get("self"), asyncio.Handle):
+            return callback._context.get(current_run) is not None  # type: ignore[attr-defined]  # `get_context` from Python 3.12 on
+    return isinstance(error, SystemExit)  # a native event loop does not reveal the task
