@@ -14,8 +14,8 @@ from . import typed_json
 from .validation_errors import describe_msgspec, describe_pydantic
 
 Validator: TypeAlias = Callable[[Any], Any]
-"""Converts a deserialized body to a type. Raises `ValueError` if the body is invalid. That error
-omits the body's values, so it is raised outside the `except` block of the library's error.
+"""Converts a deserialized body to a type. Raises `ValueError` if the body is invalid. Its text
+omits the body's values, unlike its cause, which is the library's error.
 """
 LIBRARY_OF_PACKAGE = {
     "msgspec": "msgspec",
@@ -120,8 +120,7 @@ def _msgspec_validator(body_type: Any) -> Validator:
         try:
             return msgspec.convert(value, body_type, str_keys=True)
         except msgspec.ValidationError as error:
-            reason = describe_msgspec(error, value)
-        raise ValueError(reason)
+            raise ValueError(describe_msgspec(error, value)) from error
 
     return validate
 
@@ -152,8 +151,7 @@ class PydanticValidator:
                 return self._adapter.validate_json(text, strict=self._strict)
             return self._validate_objects(value)
         except self._core.ValidationError as error:
-            reason = describe_pydantic(error.errors(), value)
-        raise ValueError(reason)
+            raise ValueError(describe_pydantic(error.errors(), value)) from error
 
     def _validate_objects(self, value: Any) -> Any:
         """Validate binary data or objects from type markers, which JSON mode cannot receive."""

@@ -13,6 +13,8 @@ from minibroker.common.green import new_queue
 from minibroker.common.real_time import new_event_loop
 
 T = TypeVar("T")
+EXIT_TIMEOUT = 2.0
+"""Seconds that the exit of the interpreter waits for the cancelled tasks."""
 
 
 class LoopEndedError(Exception):
@@ -30,7 +32,7 @@ class LoopThread:
         self._thread = threading.Thread(target=_run, args=(stopped,), name=name, daemon=True)
         self._thread.start()
         # The thread has no reference to this object, so that it can be garbage-collected.
-        self._end = finalize(self, _stop, stopped)
+        self._end = finalize(self, _stop, stopped, self._thread)
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
@@ -89,7 +91,11 @@ async def _wait_for(tasks: set[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _stop(stopped: asyncio.Future[None]) -> None:
+def _stop(stopped: asyncio.Future[None], thread: threading.Thread) -> None:
     loop = stopped.get_loop()
     if not loop.is_closed():
         loop.call_soon_threadsafe(stopped.set_result, None)
+    if not threading.main_thread().is_alive() and thread is not threading.current_thread():
+        thread.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
+        if thread.is_alive():  # a server does not answer, so the tasks are destroyed unfinished
+            loop.set_exception_handler(lambda *_: None)

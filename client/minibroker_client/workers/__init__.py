@@ -3,12 +3,13 @@
 This package exports the blocking classes, and `minibroker_client.aio` exports the asyncio ones.
 docs/design/client.md explains the design.
 
-- Starting and stopping: `worker`, `blocking`, `running`, `signals` and `stop_deadlines`.
-- The path of a message: `sources` receives it, `scheduling` assigns a slot, and `jobs` takes it
-  through `crashes`, `execution` and `outcomes`. `policy` makes the decisions on the way.
+- Starting and stopping: `worker`, `blocking`, `running`, `signals`, `stopping`, `stop_deadlines`.
+- The path of a `job`: `prefetch` asks for it, `sources` receives it, `scheduling` assigns a slot,
+  and `jobs` takes it through `crashes`, `execution` and `outcomes`. `failures` classifies its
+  exception, and `policy` makes the decisions on the way.
 - The caller's side: `rpc`.
-- Both sides: `sessions` connects, `subscriptions` consumes, `bodies` and `models` decode, and
-  `dialects` has the differences between RabbitMQ, data directories and backends.
+- Both sides: `sessions` and `failover` connect, `subscriptions` consumes, `bodies` and `models`
+  decode, and `dialects` has the differences between RabbitMQ, data directories and backends.
 """
 
 from .blocking import RpcClient, Worker

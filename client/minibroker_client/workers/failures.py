@@ -36,7 +36,10 @@ class ErrorRules:
     """The exceptions that are an ordinary answer to a call."""
 
     def describe(self, error: BaseException) -> Failure:
-        """Apply the rules to an exception."""
+        """Apply the rules to an exception, and remove the causes that must not be logged."""
+        for each in error_chain(error):
+            if vars(each).get("_has_private_cause"):
+                each.__cause__ = each.__context__ = None
         kind, text = type(error), ""
         with suppress(Exception):  # the application's `__str__` has a bug
             text = _encodable(str(error)[:MAX_TEXT_LENGTH])
@@ -96,6 +99,12 @@ class Failure:
                 if not frame.f_code.co_flags & SUSPENDABLE:
                     with suppress(RuntimeError):  # it is still executing
                         frame.clear()
+
+
+def with_private_cause(error: E) -> E:
+    """Mark an error whose cause has a body's values, which logs and dead letters must omit."""
+    vars(error)["_has_private_cause"] = True
+    return error
 
 
 def typical_of_stop(error: E, lag: float = STOP_LAG) -> E:

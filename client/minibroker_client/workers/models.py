@@ -9,6 +9,7 @@ from ..exceptions import DecodeError, EncodeError
 from ..serialization import plain_format
 from ..serialization.plain_values import Converter, is_plain
 from ..serialization.validators import validator_for
+from .failures import with_private_cause
 
 
 class Model:
@@ -24,7 +25,8 @@ class Model:
             return self._validator(value)
         except ValueError as error:
             name = self.body_type.__name__ if isinstance(self.body_type, type) else self.body_type
-            raise DecodeError(f"the body is not a valid {name}: {error}") from error
+            invalid = with_private_cause(DecodeError(f"the body is not a valid {name}: {error}"))
+            raise invalid from error.__cause__ or error
 
     def __reduce__(self) -> tuple[Any, ...]:
         return model_of, (self.body_type,)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property
 from typing import Any, TypeAlias
 
@@ -26,9 +25,11 @@ from ..transport.base import EmbeddedBroker
 from .channel_pool import ChannelPool
 from .common import logger
 from .dialects import dialect_for
+from .failover import close_connection, connect_within, drop_if_silent
 from .stalls import StallWatch
 
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
+MIN_PROBE_TIMEOUT = 1.0
 
 
 class Session:
@@ -96,7 +97,7 @@ class Session:
         except TRANSPORT_ERRORS as error:  # such as a limit on connections or channels
             logger.warning("cannot open a second connection for publishing: %s", error)
             if self._publisher is second:
-                await _close(second.connection)
+                await close_connection(second.connection)
             return self.pool
 
     async def close(self) -> None:
@@ -104,7 +105,7 @@ class Session:
         if self._stalls is not None:
             self._stalls.close()
         connections = {each.connection for each in (self.pool, self._publisher) if each}
-        await asyncio.gather(*map(_close, connections))
+        await asyncio.gather(*map(close_connection, connections))
 
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue as `ChannelPool.send` does, without holding up acks."""
@@ -120,17 +121,6 @@ def _log_lost_lease(error: LeaseLost) -> None:
     logger.warning("a lease expired before its job ended, so the job runs again: %s", str(error))
 
 
-async def _close(connection: Connection) -> None:
-    try:
-        with suppress(*TRANSPORT_ERRORS):
-            await connection.close()
-    except asyncio.CancelledError:
-        shell = connection._shell
-        if isinstance(shell, SocketShell) and shell.transport is not None:
-            shell.transport.abort()
-        raise
-
-
 class Sessions:
     """The source of the current session. Creating it validates the URL, but does not connect."""
 
@@ -141,6 +131,7 @@ class Sessions:
         self._last_outage = 0.0
         self._current: Session | None = None
         self._lock = asyncio.Lock()
+        self._probe: asyncio.Task[None] | None = None
 
     @property
     def blocked(self) -> str | None:
@@ -148,16 +139,27 @@ class Sessions:
         current = self._current
         return current.blocked if current and current.connection.connected else None
 
+    def on_timeout(self, seconds: float) -> None:
+        """Check in the background whether the server has gone silent, if there is another URL."""
+        is_probing = self._probe is not None and not self._probe.done()
+        if self._current and len(self._connect._urls) > 1 and not (is_probing or self.blocked):
+            limit = max(seconds / 3, MIN_PROBE_TIMEOUT)  # the next operation can still fail over
+            self._probe = asyncio.create_task(drop_if_silent(self._current.connection, limit))
+
     async def retry(
         self,
         attempt: Callable[[Session], Awaitable[None]],
         errors: tuple[type[Exception], ...],
         errback: Errback,
+        seconds: float | None = None,
     ) -> None:
-        """Run an operation in the current session, and again after each of the given errors."""
+        """Run an operation in the current session, and again after each of the given errors.
+
+        `seconds` is the timeout that the caller enforces, within which all URLs should be tried.
+        """
 
         async def connect_and_attempt(limit: float | None) -> None:
-            await attempt(await self._open(limit))
+            await attempt(await self._open(limit, seconds))
 
         settings, now = self._connect.settings, asyncio.get_running_loop().time
         retry = RetrySettings(errbacks=(errback,)).over(settings.background_retry)
@@ -167,7 +169,7 @@ class Sessions:
         connector = Connector(connect_and_attempt, errors, lambda: None, asyncio.sleep, now)
         await reconnect(connector, Outage(retry, now(), uncounted_errors=uncounted))
 
-    async def _open(self, limit: float | None) -> Session:
+    async def _open(self, limit: float | None, seconds: float | None) -> Session:
         """Return the open session, or make one attempt of `limit` seconds to open a new one."""
         await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
         # The margin lets the transport's own error, which names the URL, come first.
@@ -175,14 +177,14 @@ class Sessions:
         try:
             async with timeout, self._lock:
                 if self._current is None or not self._current.connection.connected:
-                    self._current = await self._reconnect()
+                    self._current = await self._reconnect(seconds)
                 return self._current
         except TimeoutError:
             if not timeout.expired():
                 raise
             raise TimeoutError("could not connect within connect_retries_timeout") from None
 
-    async def _reconnect(self) -> Session:
+    async def _reconnect(self, seconds: float | None) -> Session:
         lost = self._current
         if lost and lost.was_outage:
             self._last_outage = time.time()
@@ -190,7 +192,7 @@ class Sessions:
         if lost:
             await lost.dialect.before_reconnect()
         try:
-            return Session(await self._connect, self._last_outage)
+            return Session(await connect_within(self._connect, seconds), self._last_outage)
         except TRANSPORT_ERRORS:
             if lost:
                 self._last_outage = time.time()
@@ -198,5 +200,9 @@ class Sessions:
 
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""
-        if self._current is not None:
-            await self._current.close()
+        try:
+            if self._current is not None:
+                await self._current.close()
+        finally:
+            if self._probe is not None:
+                self._probe.cancel()

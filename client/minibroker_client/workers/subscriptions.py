@@ -126,6 +126,8 @@ class Consumers:
         self.subscriptions = subscriptions
         self.error: BaseException | None = None
         """The reason why a consumer is missing, if an attempt to start it has failed."""
+        self.timeout: float | None = None
+        """The seconds within which all URLs should be tried, if a caller is waiting."""
         self.is_final = False
         """Whether lost consumers stay lost, because the process is exiting."""
         self._sessions = sessions
@@ -133,7 +135,7 @@ class Consumers:
 
     async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
         """Connect and start the missing consumers, retrying after the given errors."""
-        await self._sessions.retry(self._attempt, retry_on, self._on_failed_attempt)
+        await self._sessions.retry(self._attempt, retry_on, self._on_failed_attempt, self.timeout)
         if self.error or self._is_restoring:
             logger.warning("connected, and consuming from %s", _describe(self.subscriptions))
         self.error = None

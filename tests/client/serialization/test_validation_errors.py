@@ -1,6 +1,5 @@
 """Validation errors name fields and problems, but never the values in a body."""
 
-import traceback
 from datetime import date
 from enum import Enum
 from typing import Annotated, Literal
@@ -9,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from minibroker_client.exceptions import DecodeError
+from minibroker_client.workers.failures import Failure, error_chain
 from minibroker_client.workers.models import Model
 
 msgspec = pytest.importorskip("msgspec")
@@ -55,9 +55,11 @@ def model(library, kind, check=lambda _: None):
 def reason(body_type, body):
     with pytest.raises(DecodeError) as caught:
         Model(body_type).validate(body)
-    assert SECRET not in "".join(traceback.format_exception(caught.value))
-    assert caught.value.__cause__.__context__ is None
-    return str(caught.value.__cause__)
+    assert isinstance(caught.value.__cause__, pydantic.ValidationError | msgspec.ValidationError)
+    failure = Failure.of(caught.value)
+    assert SECRET not in failure.full_trace
+    assert list(error_chain(failure.for_logging)) == [caught.value]
+    return failure.text.partition(": ")[2]
 
 
 def fail(error):

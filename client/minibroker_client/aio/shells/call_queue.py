@@ -78,8 +78,14 @@ class CallQueue:
     def _add(self, call: Call) -> None:
         with self._lock:
             self._waiting.append(call)
-            if len(self._waiting) == 1:
-                self._submit(self._run_waiting)
+            if len(self._waiting) > 1:
+                return
+        try:
+            self._submit(self._run_waiting)
+        except RuntimeError:  # Python ends an executor's thread before it runs the exit handlers
+            if threading.main_thread().is_alive():
+                raise
+            self._run_waiting()
 
     # -- On the thread
 

@@ -27,6 +27,7 @@ from ...exceptions import DecodeError, EncodeError, MessageStateError
 from ..common import GRACE
 from ..failures import ErrorRules
 from ..signals import STOP_SIGNALS, catch_signals
+from .django_connections import call_handler
 from .records import Call, MessageCopy, Output, Settlement, Setup
 from .results import Success, awaited, reject_generator
 
@@ -102,7 +103,7 @@ class CallServer:
                 argument = argument.restore(channel)
             function, self._errors = self._functions[call.queue]
             with Handling(call.directory_id) as job:
-                value = self._complete(function(argument))
+                value = self._complete(call_handler(partial(function, argument)))
         if job.routing_keys:
             self._replies.send(Output(job.published_bytes, job.routing_keys))
         return value if call.needs_result else None

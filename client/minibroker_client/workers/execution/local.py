@@ -55,7 +55,8 @@ class LocalExecutor(Executor):
 
     async def _attempt(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.is_async:
-            result: Result = Success(await handler.function(argument_for(handler, message)))
+            coroutine = handler.function(argument_for(handler, message))
+            result: Result = Success(await awaited(coroutine))
         elif handler.timeout is None:
             result = await self._threads.submit(handler, message)
         else:

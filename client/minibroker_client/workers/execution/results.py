@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 from ...exceptions import DoNotRetry, TimeLimitExceeded
 from ..failures import Failure
 from ..handlers import NO_GENERATORS, Handler
+from .django_connections import recover_async_orm
 
 
 @dataclass(slots=True)
@@ -24,10 +25,14 @@ Result: TypeAlias = Success | Failure
 
 async def awaited(value: Any) -> Any:
     """Await a function's result if possible: a decorator can hide a coroutine function."""
-    if isawaitable(value):
-        value = await value
-    while isinstance(value, CoroutineType):
-        value = await value
+    try:
+        if isawaitable(value):
+            value = await value
+        while isinstance(value, CoroutineType):
+            value = await value
+    except Exception as error:
+        await recover_async_orm(error)
+        raise
     return reject_generator(value)
 
 

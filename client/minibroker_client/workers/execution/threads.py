@@ -18,6 +18,7 @@ from minibroker.common.green import new_queue
 
 from ...aio.async_message import IncomingMessage
 from ..handlers import Handler
+from .django_connections import call_handler
 from .executor import argument_for
 from .results import Result, Success
 
@@ -59,7 +60,7 @@ class HandlerThreads:
         self, future: asyncio.Future[Result], handler: Handler, message: IncomingMessage
     ) -> None:
         try:  # a validator may block or use Django, so the body is decoded here too
-            result = Success(handler.function(argument_for(handler, message)))
+            result = Success(call_handler(lambda: handler.function(argument_for(handler, message))))
             self._results.append((future, result))
         except BaseException as error:  # noqa: BLE001 -- includes `sys.exit`
             self._results.append((future, handler.errors.describe(error)))

@@ -67,7 +67,7 @@ class Calls:
 
     async def perform(self, call: Call) -> IncomingMessage:
         """Send a request, again if it may have been lost, and return its reply."""
-        self._pending[call.id] = call
+        self._pending[call.id], self._consumers.timeout = call, call.timeout
         limit = asyncio.timeout(call.timeout)
         try:
             async with limit:
@@ -75,6 +75,7 @@ class Calls:
         except TimeoutError:
             if not limit.expired():
                 raise
+            self._sessions.on_timeout(call.timeout or 0)
             error = TimeoutError(
                 f"no reply from queue {call.queue!r} within {call.timeout:g} seconds: "
                 f"{self._consumers.error or call.status}{because_blocked(self._sessions.blocked)}"

@@ -39,7 +39,7 @@ class Requests:
         async def run(session: Session) -> None:
             results.append(await attempt(session))
 
-        task = asyncio.create_task(self._sessions.retry(run, TEMPORARY_ERRORS, on_error))
+        task = asyncio.create_task(self._sessions.retry(run, TEMPORARY_ERRORS, on_error, seconds))
         self._pending.add(task)
         task.add_done_callback(self._pending.discard)
         try:
@@ -47,6 +47,7 @@ class Requests:
         finally:
             task.cancel()
         if not done:
+            self._sessions.on_timeout(seconds or 0)
             if (blocked := self._sessions.blocked) is not None:
                 reason = f"{reason}: {blocked}"
             raise TimeoutError(f"{failure} within {seconds:g} seconds: {reason}")
