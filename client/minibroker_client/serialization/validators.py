@@ -15,7 +15,7 @@ from .validation_errors import describe_msgspec, describe_pydantic
 
 Validator: TypeAlias = Callable[[Any], Any]
 """Converts a deserialized body to a type. Raises `ValueError` if the body is invalid. Its text
-omits the body's values, unlike its cause, which is the library's error.
+omits the body's values, unlike Pydantic's error, which is its cause.
 """
 LIBRARY_OF_PACKAGE = {
     "msgspec": "msgspec",
@@ -120,7 +120,8 @@ def _msgspec_validator(body_type: Any) -> Validator:
         try:
             return msgspec.convert(value, body_type, str_keys=True)
         except msgspec.ValidationError as error:
-            raise ValueError(describe_msgspec(error, value)) from error
+            reason = describe_msgspec(error, value)
+        raise ValueError(reason)  # outside the `except` block, so that it has no context
 
     return validate
 

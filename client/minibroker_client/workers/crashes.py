@@ -18,7 +18,7 @@ import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -30,7 +30,7 @@ from ..exceptions import WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from .job import Job, requeue
 from .outcomes import application_headers
-from .policy import Crashed
+from .policy import Action, Crashed
 
 if TYPE_CHECKING:
     from ..aio.async_channel import Channel
@@ -64,8 +64,17 @@ class Run:
     record: IncomingMessage | None = None
     evidence: IncomingMessage | None = None
     """The record of the job's latest crash."""
-    retractions: int = 0
+    retractions: list[IncomingMessage] = field(default_factory=list)
     is_unchecked: bool = True
+
+    def verdict(self, session: Session) -> Crashed | None:
+        """Return the crashes that the evidence shows, without those that were outages."""
+        return self.evidence and _crashes_in(self.evidence, session, len(self.retractions))
+
+    def delete_evidence(self) -> None:
+        """Delete the evidence and its retractions, once the record has replaced them."""
+        for each in (self.evidence, *self.retractions):
+            _ack(each)
 
 
 class CrashRecords:
@@ -93,15 +102,13 @@ class CrashRecords:
         self._budget -= 1
         self._runs[job] = run
         await self._write(job, run)
-        # A worker that has just connected cannot have overtaken the previous one.
-        if _verdict(job, run) and job.received > job.session.opened + RETRACTION_WAIT:
+        if _awaits_retraction(job, run.verdict(job.session)):
             await asyncio.sleep(RETRACTION_WAIT)
             if job in self._runs:
                 await self._write(job, run)
         run.is_unchecked = False
-        if (crashed := _verdict(job, run)) is None:
-            _ack(run.evidence)
-            run.evidence = None
+        if (crashed := run.verdict(job.session)) is None:
+            run.delete_evidence()
         else:
             _ack(run.record)
             run.record = None
@@ -113,7 +120,7 @@ class CrashRecords:
             run.crashes, run.is_alone = crashes, is_alone
             await self._write(job, run)
             if run.record is not None and not run.record.channel.closed:
-                _ack(run.evidence)
+                run.delete_evidence()
                 await self.flush()  # the handler may kill the process at once
 
     async def flush(self) -> None:
@@ -127,7 +134,7 @@ class CrashRecords:
         if (run := self._runs.pop(job, None)) is not None:
             if (run.record or run.wanted) and not job.session.connection.connected:
                 self._disconnected.append((job, run.fingerprint))
-            for each in filter(None, (run.record, run.evidence)):
+            for each in filter(None, (run.record, run.evidence, *run.retractions)):
                 (requeue if crashed or job.message.channel.closed else _ack)(each)
 
     def on_stop(self) -> None:
@@ -253,8 +260,7 @@ class CrashRecords:
         runs = [run for run in self._runs.values() if run.is_unchecked and run.fingerprint == key]
         if not runs:
             return [retraction]
-        min(runs, key=lambda run: run.retractions).retractions += 1
-        _ack(retraction)
+        min(runs, key=lambda run: len(run.retractions)).retractions.append(retraction)
         return []
 
 
@@ -273,8 +279,13 @@ def _fingerprint(message: IncomingMessage) -> str:
     return digest.hexdigest()
 
 
-def _verdict(job: Job, run: Run) -> Crashed | None:
-    return None if run.evidence is None else _crashes_in(run.evidence, job.session, run.retractions)
+def _awaits_retraction(job: Job, crashed: Crashed | None) -> bool:
+    """Return whether a retraction is likely to follow, or would prevent a dead letter."""
+    # A retraction arrives before a lease ends, and a later record would outlast the job's lease.
+    if crashed is None or job.session.dialect.has_leases:
+        return False
+    is_takeover = job.received > job.session.opened + RETRACTION_WAIT
+    return is_takeover or job.decide(crashed) is Action.DEAD_LETTER
 
 
 def _is_recent(record: IncomingMessage) -> bool:

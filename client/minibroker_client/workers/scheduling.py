@@ -165,10 +165,10 @@ class Scheduler:
                 self.changed.set()
                 return
             claims = waiting.pop(handler)
-            claim = claims.popleft()
+            while claims and not self._grant(claims.popleft()):
+                pass  # a claim from a lost connection must not use up the turn
             if claims:
                 waiting[handler] = claims
-            self._grant(claim)
 
     def _isolate_suspect(self) -> bool:
         """Start the first suspect once it is alone, and return whether other jobs must wait."""
@@ -190,12 +190,13 @@ class Scheduler:
             self._timer = self.loop.call_later(POLL_INTERVAL, self.dispatch)
         return True
 
-    def _grant(self, claim: Job | Fetch) -> None:
+    def _grant(self, claim: Job | Fetch) -> bool:
         if claim.granted.cancelled() if isinstance(claim, Fetch) else claim.message.channel.closed:
-            return
+            return False
         self.running.add(claim)
         self.used[claim.handler] += 1
         if isinstance(claim, Fetch):
             claim.granted.set_result(None)
         else:
             self._start(claim)
+        return True

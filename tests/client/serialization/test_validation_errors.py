@@ -55,7 +55,6 @@ def model(library, kind, check=lambda _: None):
 def reason(body_type, body):
     with pytest.raises(DecodeError) as caught:
         Model(body_type).validate(body)
-    assert isinstance(caught.value.__cause__, pydantic.ValidationError | msgspec.ValidationError)
     failure = Failure.of(caught.value)
     assert SECRET not in failure.full_trace
     assert list(error_chain(failure.for_logging)) == [caught.value]

@@ -28,7 +28,7 @@ class BackendDialect(Dialect):
 
     has_consumer_timeout = has_policies = has_nodes = has_delay_queues = False
     publish_timeout = None
-    shares_prefetch = True
+    has_leases = shares_prefetch = True
     _missing_queue_errors = MessageReturned, NotFound, MessageNacked
 
     @property

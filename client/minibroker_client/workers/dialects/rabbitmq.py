@@ -47,6 +47,8 @@ class Dialect:
     """Whether an operator can limit a queue's length or lifetime without the worker's knowledge."""
     has_nodes = True
     """Whether a queue rejects messages while its cluster node is down."""
+    has_leases = False
+    """Whether the jobs of a lost connection return only when their leases expire."""
     has_delay_queues = True
     """Whether a retry waits in a delay queue. If not, it is published with `DELAY_HEADER`."""
     publish_timeout: float | None = RETRY_INTERVAL
