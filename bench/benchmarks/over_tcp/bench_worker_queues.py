@@ -1,7 +1,7 @@
-"""Compares a worker that has three backlogged and 20 empty queues with one that has a single queue.
+"""Measures the effect of several queues and of `prefetch` on a worker whose server is distant.
 
-Both have a concurrency of 8, and jobs that take 100 ms. A proxy adds 20 ms to each round trip. The
-time runs from the publishing of the backlog to the end of its last job.
+Each worker has a concurrency of 8. A proxy adds 20 ms to each round trip. The time runs from the
+publishing of the backlog to the end of its last job.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ...harness.race import Contender, Race
 if TYPE_CHECKING:
     from ...conftest import RunRace, Sized
 
-JOBS, JOB_SECONDS, LATENCY = 120, 0.1, 0.02
+JOBS, LATENCY = 120, 0.02
 ROUNDS = 5
 
 
@@ -48,38 +48,51 @@ async def shut_down(proxy: asyncio.Server) -> None:
     await asyncio.sleep(3 * LATENCY)  # until the relays have forwarded the disconnects
 
 
-def bench_several_queues(run_race: RunRace, sized: Sized) -> None:
-    number = sized(JOBS)
-    with ExitStack() as stack:
+class DistantWorkers:
+    """A broker behind a slow proxy, and workers whose jobs sleep."""
+
+    def __init__(self, stack: ExitStack, scheme: str, jobs: int, job_seconds: float) -> None:
         broker = stack.enter_context(Broker())
         port = stack.enter_context(broker.listen(port=0)).port
         loop = stack.enter_context(closing(LoopThread("proxy")))
         proxy = loop.call(asyncio.start_server(partial(relay, port), "127.0.0.1"))
         stack.callback(lambda: loop.call(shut_down(proxy)))
-        producer = stack.enter_context(Connection(broker)).Producer()
+        self._producer = stack.enter_context(Connection(broker)).Producer()
+        self._url = f"{scheme}://127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        self._stack, self._jobs, self._job_seconds = stack, jobs, job_seconds
 
-        def contender(name: str, busy: int, empty: int) -> Contender:
-            queues = [f"{name} {index}" for index in range(busy + empty)]
-            worker = Worker(f"amqp://127.0.0.1:{proxy.sockets[0].getsockname()[1]}", concurrency=8)
-            finished = threading.Semaphore(0)
+    def contender(self, name: str, busy: int, empty: int = 0, prefetch: int = 0) -> Contender:
+        queues = [f"{name} {index}" for index in range(busy + empty)]
+        worker = Worker(self._url, concurrency=8, prefetch=prefetch)
+        finished = threading.Semaphore(0)
 
-            def handle(_body: object) -> None:
-                time.sleep(JOB_SECONDS)
-                finished.release()
+        def handle(_body: object) -> None:
+            time.sleep(self._job_seconds)
+            finished.release()
 
-            def drain() -> None:
-                for queue, (body, properties) in zip(
-                    cycle(queues[:busy]), islice(as_dicts(), number)
-                ):
-                    producer.publish(body, routing_key=queue, **properties)
-                for _ in range(number):
-                    finished.acquire()
+        def drain() -> None:
+            messages = islice(as_dicts(), self._jobs)
+            for queue, (body, properties) in zip(cycle(queues[:busy]), messages):
+                self._producer.publish(body, routing_key=queue, **properties)
+            for _ in range(self._jobs):
+                finished.acquire()
 
-            for queue in queues:
-                worker.handler(queue)(handle)
-            stack.enter_context(worker)
-            return Contender(name, drain, number)
+        for queue in queues:
+            worker.handler(queue)(handle)
+        self._stack.enter_context(worker)
+        return Contender(name, drain, self._jobs)
 
-        empty = 20 if number == JOBS else 1
-        ours, peer = contender("23 queues", 3, empty), contender("one queue", 1, 0)
+
+def bench_several_queues(run_race: RunRace, sized: Sized) -> None:
+    with ExitStack() as stack:
+        workers = DistantWorkers(stack, "amqp", sized(JOBS), 0.1)
+        empty = 20 if sized(JOBS) == JOBS else 1
+        ours, peer = workers.contender("23 queues", 3, empty), workers.contender("one queue", 1)
         run_race(Race("worker with 3 backlogged and 20 empty queues", ours, peer), ROUNDS)
+
+
+def bench_fetching_ahead(run_race: RunRace, sized: Sized) -> None:
+    with ExitStack() as stack:
+        workers = DistantWorkers(stack, "minibroker", sized(4 * JOBS), 0.01)
+        ours, peer = workers.contender("prefetch", 3, prefetch=16), workers.contender("default", 3)
+        run_race(Race("worker with 3 backlogged queues and prefetch=16", ours, peer), ROUNDS)

@@ -10,6 +10,8 @@ import asyncio
 import os
 import sys
 import threading
+from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from itertools import islice
 
@@ -50,13 +52,15 @@ def fill_with_our_client(workload: Workload) -> None:
             producer.publish(body, routing_key=workload.queue, delivery_mode=2, **properties)
 
 
-def run_blocking(workload: Workload) -> None:
+def run_blocking(workload: Workload, idle_queues: int = 0) -> None:
     worker = import_module("minibroker_client").Worker(workload.url, concurrency=CONCURRENCY)
 
     @worker.handler(workload.queue)  # type: ignore[untyped-decorator]  # imported dynamically
     def handle(_body: object) -> None:
         workload.count()
 
+    for number in range(idle_queues):
+        worker.handler(f"idle-{number}")(handle)
     fill_with_our_client(workload)
     worker.run()
 
@@ -105,8 +109,9 @@ def run_celery(workload: Workload) -> None:
 
 
 # Each function imports only its own library, so that no worker pays for another's modules.
-LIBRARIES = {
+LIBRARIES: dict[str, Callable[[Workload], None]] = {
     "blocking": run_blocking,
+    "20 idle queues": partial(run_blocking, idle_queues=20),
     "asyncio": run_asyncio,
     "Dramatiq": run_dramatiq,
     "Celery": run_celery,
