@@ -200,8 +200,10 @@ class Channel:
         self._reply_queue: ReplyQueue | None = None
         """The channel's direct reply-to address, if it has one."""
         self.timeouts = AckTimeouts()
-        self._tracks_deliveries = True
-        """Whether queues must call `_track_delivery` for each manual-ack delivery."""
+        self._tracks_deliveries: bool | ConnectionPrefetch = True
+        """Whether queues must call `_track_delivery` for each manual-ack delivery. It is the
+        connection's limit if only that requires the call.
+        """
         self._fast_path = False
         """Whether `publish` may use the fast path. One flag replaces several separate checks."""
         self.max_fast_size = 0
@@ -1087,7 +1089,7 @@ class Channel:
 
     # -- Settling
 
-    def ack(self, tag: int, multiple: bool = False) -> None:  # noqa: C901 -- the hot path
+    def ack(self, tag: int, multiple: bool = False) -> None:  # noqa: C901, PLR0912 -- the hot path
         """Acknowledge one or more deliveries (`basic.ack`).
 
         Args:
@@ -1108,11 +1110,14 @@ class Channel:
             self.vhost.broker.wait_for_lock(self.lock)
         try:
             if self._inspects_acks:
-                if self._transaction is not None or self.connection._prefetch is not None:
+                shared = self.connection._prefetch
+                if self._transaction is not None or (shared is not None and shared.starved):
                     self._settle(tag, False, "ack")
                     return
                 if (entry := self._unacked.get(tag)) and type(entry.queue) is QuorumQueue:
                     entry.queue.holders.on_settle([entry])
+                if shared is not None:
+                    shared.unacked.discard(entry)
             entry = self._unacked.pop(tag, None)
             if entry is None:
                 raise self._unknown_tag_error(tag)
@@ -1405,6 +1410,10 @@ class Channel:
 
         Called only while `_tracks_deliveries` is set.
         """
+        if (shared := self.connection._prefetch) is not None:
+            shared.on_deliver(entry)
+            if self._tracks_deliveries is shared:
+                return
         consumer = entry.consumer
         limited = self.global_prefetch.limit is not None
         if limited and consumer is not None and consumer.uses_global_prefetch:
@@ -1413,9 +1422,7 @@ class Channel:
             self.consumers[consumer.tag] = self.consumers.pop(consumer.tag)
             self.global_prefetch.on_deliver(consumer)
         self._watch_timeouts(entry)
-        if (shared := self.connection._prefetch) is not None:
-            shared.on_deliver(entry)
-        self._tracks_deliveries = limited or shared is not None
+        self._tracks_deliveries = limited or shared or False
 
     def _ack_under_global_prefetch(self, consumer: Consumer) -> None:
         """Account for one ack under a global prefetch limit, and resume consumers."""

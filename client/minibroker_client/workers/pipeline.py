@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from minibroker.common.jobs import Handling
 
+from ..aio.async_channel import Channel
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import POLL_INTERVAL
 from .handlers import Handler
@@ -41,14 +42,18 @@ class Pipeline:
         self.steps: dict[str, Step] = {}
         """The steps, by queue name."""
         self.session: Session | None = None
-        """The session of the worker's consumers."""
+        """The consumers' session, if there are several queues in a data directory."""
         self._scheduler = scheduler
         self._paused: set[Step] = set()
         self._check_due = asyncio.Event()
 
+    def on_consuming(self, session: Session, channel: Channel) -> None:
+        """Record the session of a consumer that is starting."""
+        self.session = session if len(self.steps) > 1 and channel._directory_id else None
+
     def holds_back(self, handler: Handler) -> bool:
         """Return whether a queue must leave a free slot to the others."""
-        if self.session is None or len(self.steps) == 1:
+        if self.session is None:
             return False
         step, used = self.steps[handler.queue], self._scheduler.used
         if step.later_steps:

@@ -70,12 +70,23 @@ class Scheduler:
             self._suspects.append(claim)
             self.release(claim)
             self.changed.set()
+        elif not self._waiting and self._has_slot_for(claim.handler):
+            self._grant(claim)
+            return
         elif first:
             self._waiting.setdefault(claim.handler, deque()).appendleft(claim)
             self._waiting.move_to_end(claim.handler, last=False)
         else:
             self._waiting.setdefault(claim.handler, deque()).append(claim)
         self.dispatch()
+
+    def _has_slot_for(self, handler: Handler) -> bool:
+        return (
+            len(self.running) < self.capacity
+            and self.used[handler] < handler.concurrency
+            and not (self.is_stopping or self._suspects or self._isolated)
+            and not self.holds_back(handler)
+        )
 
     def release(self, claim: Job | Fetch) -> None:
         """Free the slot of a claim, if it has one."""
@@ -159,7 +170,7 @@ class Scheduler:
         waiting = self._waiting
         while waiting and len(self.running) < self.capacity:
             for handler in waiting:
-                if self.used[handler] < handler.concurrency and not self.holds_back(handler):
+                if self._has_slot_for(handler):
                     break
             else:
                 self.changed.set()

@@ -86,7 +86,8 @@ class Source:
     async def _prepare(self, session: Session) -> str:
         await self.crashes.on_consumer_lost(session)
         queue = await self.queues.declare(session)
-        self._jobs.pipeline.session = session
+        async with session.pool.channel() as channel:
+            self._jobs.pipeline.on_consuming(session, channel)
         await self._jobs.prefetch.prepare(session.dialect)
         return queue
 

@@ -103,7 +103,7 @@ class CallServer:
                 argument = argument.restore(channel)
             function, self._errors = self._functions[call.queue]
             with Handling(call.directory_id) as job:
-                value = self._complete(call_handler(partial(function, argument)))
+                value = self._complete(call_handler(function, argument))
         if job.routing_keys:
             self._replies.send(Output(job.published_bytes, job.routing_keys))
         return value if call.needs_result else None

@@ -11,11 +11,11 @@ from ..common import logger
 from ..failures import error_chain
 
 
-def call_handler(function: Callable[[], Any]) -> Any:
+def call_handler(function: Callable[..., Any], *args: Any) -> Any:
     """Call a function, and check the thread's database connections before and after it."""
     _close_old_connections()
     try:
-        return function()
+        return function(*args)
     finally:
         _close_old_connections()
 

@@ -9,6 +9,7 @@ from ...aio.undo import result_of
 from ..common import logger
 from ..failures import Failure
 from ..handlers import Handler
+from .django_connections import recover_async_orm
 from .executor import Executor, argument_for
 from .results import Result, Success, awaited, time_limit_error
 from .threads import HandlerThreads
@@ -55,8 +56,11 @@ class LocalExecutor(Executor):
 
     async def _attempt(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.is_async:
-            coroutine = handler.function(argument_for(handler, message))
-            result: Result = Success(await awaited(coroutine))
+            try:  # `awaited`, inlined
+                result: Result = Success(await handler.function(argument_for(handler, message)))
+            except Exception as error:
+                await recover_async_orm(error)
+                raise
         elif handler.timeout is None:
             result = await self._threads.submit(handler, message)
         else:

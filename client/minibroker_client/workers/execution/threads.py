@@ -60,7 +60,7 @@ class HandlerThreads:
         self, future: asyncio.Future[Result], handler: Handler, message: IncomingMessage
     ) -> None:
         try:  # a validator may block or use Django, so the body is decoded here too
-            result = Success(call_handler(lambda: handler.function(argument_for(handler, message))))
+            result = Success(call_handler(_decode_and_call, handler, message))
             self._results.append((future, result))
         except BaseException as error:  # noqa: BLE001 -- includes `sys.exit`
             self._results.append((future, handler.errors.describe(error)))
@@ -77,6 +77,10 @@ class HandlerThreads:
             self._busy -= 1
             if not future.done():
                 future.set_result(result)
+
+
+def _decode_and_call(handler: Handler, message: IncomingMessage) -> Any:
+    return handler.function(argument_for(handler, message))
 
 
 class DaemonExecutor(ThreadPoolExecutor):
