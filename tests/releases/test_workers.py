@@ -9,10 +9,11 @@ from itertools import cycle
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker_client import RpcClient
+from minibroker_client import RpcClient, Worker
 
 from ..client.backends.namespaces import KINDS, url_of
 from ..support.releases import LATEST, archive_of
+from ..support.servers.process import ServerProcess
 from ..support.servers.shared import shared_server
 from ..support.waiting import TIMEOUT
 
@@ -76,3 +77,22 @@ def test_released_and_current_workers_run_each_others_retries_on_a_backend(relea
     for variables, outcome in [(released, "fail"), ({}, "fail"), (released, "succeed")]:
         command = [sys.executable, "-P", "-c", RETRYING, url, prefix, outcome]
         subprocess.run(command, env=os.environ | variables, timeout=TIMEOUT, check=True)
+
+
+SERVER = """
+import threading
+from minibroker import Broker
+broker = Broker()
+print("port", broker.listen(port=0).port, flush=True)
+threading.Event().wait()
+"""
+
+
+@pytest.mark.full
+def test_current_worker_with_several_queues_runs_on_a_released_server(released):
+    with ServerProcess([sys.executable, "-P", "-c", SERVER], None, os.environ | released) as server:
+        url = "minibroker://127.0.0.1:" + server.wait_for(r"port (\d+)", TIMEOUT)[1]
+        worker = Worker(url)
+        worker.handler("a")(worker.handler("b")(str))
+        with worker, RpcClient(url) as client:
+            assert [client.call(queue, 7) for queue in "ab"] == ["7", "7"]

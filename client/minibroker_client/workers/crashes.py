@@ -47,6 +47,8 @@ SHARED_RUN = "x-crash-shared"
 """Marks the record of a run beside other jobs, any of which may have caused the crash."""
 RETRACTION = "x-crash-retracted"
 """Marks a retraction. Its crash count is 0, so earlier releases delete it."""
+RETRACTION_TTL = 3600
+"""Seconds after which a retraction expires, because its job may have finished without it."""
 RETRACTION_WAIT = 1.0
 """Seconds that a job's previous worker has to reconnect, before the job becomes a suspect."""
 
@@ -150,8 +152,9 @@ class CrashRecords:
         for job in list(self._runs):
             self.end(job, crashed=True)
         lost, self._disconnected = self._disconnected, []
+        headers = {RETRACTION: True, CRASH_COUNT: 0}
         retractions = [
-            self._publish(session, job, {RETRACTION: True, CRASH_COUNT: 0}, correlation_id=key)
+            self._publish(session, job, headers, correlation_id=key, expiration=RETRACTION_TTL)
             for job, key in lost
             if job.session.was_outage
         ]
@@ -186,7 +189,7 @@ class CrashRecords:
             await self._on_error(session, error)
 
     async def _publish(
-        self, session: Session, job: Job, headers: Mapping[str, object], **ids: str
+        self, session: Session, job: Job, headers: Mapping[str, object], **options: object
     ) -> None:
         # An older broker process admits the record into a full directory by these two.
         marks = {ORIGINAL_KEY: job.handler.queue, EXCEPTION_TYPE: WorkerCrashed.__name__}
@@ -194,7 +197,7 @@ class CrashRecords:
         async with asyncio.timeout(session.dialect.publish_timeout):
             with job.handling(COPY):
                 await session.send(
-                    self._name, body, headers={**headers, **marks}, mandatory=True, **ids
+                    self._name, body, headers={**headers, **marks}, mandatory=True, **options
                 )
 
     async def _open(self, session: Session) -> Channel:
@@ -243,7 +246,7 @@ class CrashRecords:
             if record.message_id and (owner := wanted.get(record.message_id)):
                 _ack(owner.record)
                 owner.record, owner.wanted = record, None
-            elif RETRACTION in record.headers and _is_recent(record):
+            elif RETRACTION in record.headers:
                 others += self._retract(record)
             elif not _crashes_in(record, session):
                 # If another worker is about to fetch it, a requeue would make it look like a crash.
@@ -288,16 +291,12 @@ def _awaits_retraction(job: Job, crashed: Crashed | None) -> bool:
     return is_takeover or job.decide(crashed) is Action.DEAD_LETTER
 
 
-def _is_recent(record: IncomingMessage) -> bool:
-    return record.body.isdigit() and time.time() <= int(record.body) + RECORD_LIFETIME
-
-
 def _crashes_in(record: IncomingMessage, session: Session, retractions: int = 0) -> Crashed | None:
     """Return the crashes that a record shows, if a recent run has held it."""
     crashes = record.headers.get(CRASH_COUNT)
-    if not (record.redelivered and _is_recent(record) and isinstance(crashes, int)):
+    if not (record.redelivered and record.body.isdigit() and isinstance(crashes, int)):
         return None
     outages = max(retractions, int(record.body) <= session.last_outage)
-    if crashes <= outages:
+    if crashes <= outages or time.time() > int(record.body) + RECORD_LIFETIME:
         return None
     return Crashed(crashes - outages, not (outages or record.headers.get(SHARED_RUN)))

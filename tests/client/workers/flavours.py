@@ -69,6 +69,13 @@ def publish(url, *bodies, routing_key="jobs", **options):
             connection.Producer().publish(body, routing_key=routing_key, **options)
 
 
+def redeliver(broker, channel, *bodies, arguments=None):
+    channel.declare_queue("jobs", durable=True, arguments=arguments)
+    publish(broker, *bodies)
+    for message in [channel.get("jobs") for _ in bodies]:
+        message.requeue()
+
+
 def take_all(url, queue):
     with Connection(url) as connection:
         return list(iter(lambda: connection.default_channel.get(queue, no_ack=True), None))

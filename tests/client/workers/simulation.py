@@ -43,6 +43,11 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
         return self.milliseconds / 1000
 
 
+def disconnect(worker):
+    """Close the broker's end of an in-process worker's connection."""
+    worker._run._sessions._current.connection._shell._inner.inner.close()
+
+
 @dataclass(eq=False)
 class Job:
     id: str
@@ -169,7 +174,7 @@ class Simulation:
 
     def reset(self, host):
         host.passed_over.clear()
-        host.worker._run._sessions._current.connection._shell._inner.inner.close()
+        disconnect(host.worker)
 
     def crash(self, host):
         """Disconnect first, so that the broker receives no part of the stop."""

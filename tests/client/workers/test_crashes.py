@@ -1,19 +1,27 @@
 """Which interruptions of a handler count toward `max_crashes`. `test_every_url` kills processes."""
 
+import asyncio
 import subprocess
 import sys
 from contextlib import suppress
 
 import pytest
 
+from minibroker import ManualClock
 from minibroker_client import RemoteError
 from minibroker_client.workers import crashes
 from minibroker_client.workers.stalls import StallWatch
 
 from ...support.waiting import TIMEOUT, wait_until
-from .flavours import Gate, publish
+from .flavours import Gate, publish, redeliver
+from .simulation import SimulatedLoop
 
 SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
+
+
+@pytest.fixture(autouse=True)
+def no_wait_for_other_workers(monkeypatch):
+    monkeypatch.setattr(crashes, "RETRACTION_WAIT", 0)
 
 
 @pytest.mark.integration
@@ -52,15 +60,24 @@ def test_stops_and_resets_do_not_count(broker, serve, gate, restarted):
     broker.assert_queue("jobs.dead", ready=0)
 
 
+@pytest.mark.parametrize(
+    ("frozen", "later", "expected"),
+    [(0, 0, False), (10, 0, False), (61, 0, True), (61, 600, False)],
+)
+def test_only_a_long_and_recent_stall_explains_a_lost_connection(frozen, later, expected):
+    async def main():
+        watch = StallWatch(tolerated=60)
+        await asyncio.sleep(100)
+        asyncio.get_running_loop().milliseconds += 1000 * frozen
+        await asyncio.sleep(later)
+        return watch.has_stalled()
+
+    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(ManualClock())) as runner:
+        assert runner.run(main()) == expected
+
+
 def records_written(broker):
     return len(broker.published(routing_key="jobs.crashes"))
-
-
-def redeliver(broker, channel, *bodies, arguments=None):
-    channel.declare_queue("jobs", durable=True, arguments=arguments)
-    publish(broker, *bodies)
-    for message in [channel.get("jobs") for _ in bodies]:
-        message.requeue()
 
 
 @pytest.mark.integration

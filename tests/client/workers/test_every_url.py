@@ -1,5 +1,6 @@
 """One program runs unchanged on every URL, also while its server is killed and restarted."""
 
+import asyncio
 import signal
 import subprocess
 import sys
@@ -188,6 +189,61 @@ def test_idle_worker_gets_the_calls(url):
         gate.wait_for(1)
         assert [call("predict", number) for number in range(3)] == ["0", "1", "2"]
         assert gate.received == ["model"]
+
+
+@pytest.mark.integration
+@pytest.mark.sample("file", "redis")
+@pytest.mark.parametrize(
+    "kind", ["memory", "file", *(each for each in SERVER_KINDS if each.values != ("rabbitmq",))]
+)
+def test_jobs_stay_in_their_queues_and_take_turns(url):
+    url = url.replace("amqp://", "minibroker://")
+    with Flavour("blocking") as flavour:
+        gate, worker, held = Gate(), flavour.worker(url, transport_options=OPTIONS), []
+        flavour.callback(gate.open)
+
+        async def handle(body):
+            await asyncio.to_thread(gate, body)
+            held.extend(worker._run._scheduler._waiting)
+
+        for queue in "abc":
+            worker.handler(queue)(handle)
+        worker.start()
+        publish(url, "first", routing_key="a")
+        gate.wait_for(1)
+        for queue in "abc":
+            publish(url, *queue * 3, routing_key=queue)
+        gate.open()
+        gate.wait_for(10)
+    assert not held
+    # An idle queue of a backend is polled at intervals, so its first turn can be late.
+    assert set(gate.received[1:4]) == set("abc") or not url.startswith(("memory", "file", "mini"))
+
+
+UNCLOSED = """
+import sys, threading
+from minibroker_client import RpcClient, Worker
+client, worker = RpcClient(sys.argv[1]), Worker(sys.argv[1], concurrency=2)
+started = threading.Event()
+worker.handler("jobs")(lambda _: (started.set(), threading.Event().wait()))
+worker.handler("echo")(str)
+worker.start()
+client.send("echo", client.call("echo", 7))
+started.wait()
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.sample("file", "redis")
+@pytest.mark.parametrize("kind", ["file", *SERVER_KINDS])
+def test_exit_without_closing_is_quiet_and_no_crash(request, kind, tmp_path):
+    url = (tmp_path / "data").as_uri() if kind == "file" else request.getfixturevalue("url")
+    publish_and_requeue(url)
+    command = [sys.executable, "-c", UNCLOSED, url]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    wait_until(lambda: take_all(url, "jobs"))
+    assert take_all(url, "jobs.crashes") == []
 
 
 @pytest.mark.integration

@@ -16,7 +16,7 @@ SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 25
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("faults", FAULTS)
-@pytest.mark.parametrize("imitates_rabbitmq", [False, True], ids=["minibroker", "rabbitmq"])
+@pytest.mark.parametrize("imitates_rabbitmq", [False, True], ids=["shared limit", "held jobs"])
 def test_workers_keep_their_promises(imitates_rabbitmq, faults, seed, monkeypatch):
     clock = ManualClock()
     loop = SimulatedLoop(clock)

@@ -61,8 +61,17 @@ def test_invalid_body_is_dead_lettered_at_once_with_the_reason(serve, rpc, broke
 
 def test_invalid_result_raises_in_the_caller(serve, rpc):
     serve(lambda body: body)
-    with pytest.raises(DecodeError, match="not a valid Receipt"):
+    with pytest.raises(DecodeError, match="not a valid Receipt") as caught:
         rpc.call("jobs", {}, result_type=Receipt)
+    assert caught.value.__cause__.errors()[0]["loc"] == ("id",)
+
+
+def test_invalid_result_of_a_nested_call_is_not_logged(serve, rpc, broker, caplog):
+    serve(lambda _: {"id": "hunter2"}, "receipts")
+    serve(lambda _: rpc.call("receipts", {}, result_type=Receipt))
+    with pytest.raises(RemoteError, match="not a valid Receipt"):
+        rpc.call("jobs", {})
+    assert "hunter2" not in caplog.text + str(broker.messages("jobs.dead")[0].headers)
 
 
 @pytest.mark.parametrize("flavour", ["blocking"], indirect=True)
