@@ -213,7 +213,7 @@ class Jobs:
         result = crash or await self.executor.run(job.handler, message)
         if isinstance(result, Failure):
             try:
-                if await self._is_interrupted(job, result, self._loop.time() - started):
+                if await self._is_interrupted(job, result, started):
                     await self._requeue_interrupted(job, result)
                     return
                 await self._fail(job, result)
@@ -232,19 +232,19 @@ class Jobs:
             elif message._state == "REQUEUED":
                 job.queues.rules.handler_requeues = True
 
-    async def _is_interrupted(self, job: Job, failure: Failure, seconds: float) -> bool:
+    async def _is_interrupted(self, job: Job, failure: Failure, started: float) -> bool:
         """Return whether a stop may have caused a failure, and the job can be requeued instead."""
         is_deliberate = failure.is_permanent or (failure.expected_as and job.message.reply_to)
         if is_deliberate or job.message.acknowledged or not job.queues.keeps_requeued:
             return False
-        return not self.stop.is_abandoned and await self.stop.may_have_caused(failure, seconds)
+        return not self.stop.is_abandoned and await self.stop.may_have_caused(failure, started)
 
     async def _requeue_interrupted(self, job: Job, failure: Failure) -> None:
         logger.warning(
             "%s failed during a stop, so it is requeued: %s %r", str(job), failure.name,
             failure.text,
         )  # fmt: skip
-        await self.stop.consumers_cancelled.wait()
+        await self.stop.before_requeue()
         self.hand_back(job)
 
     async def _fail(self, job: Job, failure: Failure) -> None:

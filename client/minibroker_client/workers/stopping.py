@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import sys
+from contextlib import suppress
 from contextvars import ContextVar
+from math import inf
 from traceback import walk_tb
 
 from .common import POLL_INTERVAL
-from .failures import Failure
+from .failures import STOP_LAG, Failure
 
 SIGNAL_LAG = 0.1
 """Seconds by which a signal may reach the worker later than a program that its handler runs."""
@@ -28,16 +31,32 @@ class Stop:
         """Whether the cause is a signal or an exit, which can make any job fail."""
         self.is_abandoned = False
         """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
+        self._first_interruption = inf
 
-    async def may_have_caused(self, failure: Failure, job_seconds: float) -> bool:
+    async def may_have_caused(self, failure: Failure, started: float) -> bool:
         """Return whether a stop explains a failure. The failure can arrive first, so this waits."""
-        is_typical = failure.stop_lag is not None
-        lag = failure.stop_lag or min(job_seconds, SIGNAL_LAG)  # quick failures stay quick
-        while lag > SHORTEST_PROGRAM and not (self.ends_process or self.requested.is_set()):
+        now = asyncio.get_running_loop().time()
+        lag = failure.stop_lag or min(now - started, SIGNAL_LAG)  # quick failures stay quick
+        while lag > SHORTEST_PROGRAM and not (self._is_ending() or self.requested.is_set()):
             # The test kit's clock waits for a sleeping job, but not for one that awaits an event.
             await asyncio.sleep(min(lag, POLL_INTERVAL))
             lag -= POLL_INTERVAL
-        return self.ends_process or (is_typical and self.requested.is_set())
+        # If the worker keeps running for a while, the signal cannot explain the later jobs.
+        if self._is_ending() and started <= self._first_interruption:
+            self._first_interruption = min(self._first_interruption, now)
+            return True
+        return failure.stop_lag is not None and self.requested.is_set()
+
+    def _is_ending(self) -> bool:
+        # Uvicorn ends the lifespan only after its open requests, long after the signal.
+        server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+        return self.ends_process or getattr(server, "should_exit", False) is True
+
+    async def before_requeue(self) -> None:
+        """Wait until a requeued job would not return to this worker, unless the stop is delayed."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STOP_LAG):
+                await self.consumers_cancelled.wait()
 
 
 def is_process_ending() -> bool:

@@ -11,7 +11,7 @@ SERVICE = """
 import sys, django
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.db import InterfaceError, connection
+from django.db import connection
 from minibroker_client import RpcClient, Worker
 
 place, max_age = sys.argv[1:]
@@ -23,7 +23,8 @@ worker, seen = Worker("memory://", processes=int("child" in place) or None), []
 def query(_):
     connection.ensure_connection()
     if connection.connection in seen and max_age == "0":
-        raise InterfaceError("the database has been restarted")
+        connection.connection.close()  # as after a restart of the database
+    connection.cursor().execute("SELECT 1")
     seen.append(connection.connection)
     return len(set(seen))
 

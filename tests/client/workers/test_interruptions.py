@@ -10,7 +10,7 @@ from subprocess import CalledProcessError
 import pytest
 
 from minibroker_client import DoNotRetry, Queue, RpcClient, Worker, aio
-from minibroker_client.workers import failures
+from minibroker_client.workers import failures, stopping
 
 from ...support.platforms import requires
 from ...support.servers.process import ServerProcess
@@ -62,6 +62,17 @@ def test_killed_program_is_a_failure_if_no_stop_follows(broker, serve, monkeypat
     serve(convert)
     publish(broker, 7)
     broker.assert_queue("jobs.dead", ready=1, within=TIMEOUT)
+
+
+def test_signal_does_not_excuse_a_later_run(broker, monkeypatch):
+    monkeypatch.setattr(stopping, "STOP_LAG", 0.02)
+    worker, runs = Worker(broker), []
+    worker.handler("jobs")(lambda body: runs.append(body) or fail(body))
+    with worker:
+        worker._run._stop.ends_process = True
+        publish(broker, 7)
+        broker.assert_queue("jobs.dead", ready=1, within=TIMEOUT)
+    assert runs == [7, 7]
 
 
 def test_closing_the_client_before_the_worker_requeues_the_job(broker, channel):
@@ -128,12 +139,18 @@ CONVERTER = """
 import asyncio, signal, subprocess, sys, threading, time
 from minibroker_client import Worker, aio
 url, style = sys.argv[1:]
-kind = aio.Worker if style == "async with" else Worker
+kind = aio.Worker if style in ("async with", "uvicorn") else Worker
 worker = kind(url, processes=int(style == "child") or None)
 
 @worker.handler("jobs")
 def convert(_):
-    subprocess.run(["sh", "-c", "echo started $$; exec sleep 600"], check=True)
+    command = ["sh", "-c", "sleep 0.1; echo started $$; exec sleep 600"]
+    assert not subprocess.run(command, check=style != "uvicorn").returncode
+
+async def lifespan(scope, receive, send):
+    async with worker:
+        await send({"type": (await receive())["type"] + ".complete"})
+        await receive()
 
 async def main():
     async with worker:
@@ -145,6 +162,9 @@ if __name__ == "__main__":
         worker.run()
     elif style == "async with":
         asyncio.run(main())
+    elif style == "uvicorn":
+        import uvicorn
+        uvicorn.run(lifespan, port=0)
     elif style == "start":
         worker.start()
         while True:
@@ -165,7 +185,7 @@ if __name__ == "__main__":
     ("style", "name"),
     [
         ("run", "SIGINT"), ("run", "SIGTERM"), ("child", "SIGTERM"), ("async with", "SIGINT"),
-        ("start", "SIGINT"), ("framework", "SIGTERM"),
+        ("start", "SIGINT"), ("framework", "SIGTERM"), ("uvicorn", "SIGTERM"),
     ],
 )  # fmt: skip
 def test_signal_that_also_ends_a_handlers_program(broker, channel, tmp_path, style, name):
@@ -173,7 +193,8 @@ def test_signal_that_also_ends_a_handlers_program(broker, channel, tmp_path, sty
     redeliver(broker, channel, 7)
     command = [sys.executable, script, broker.url, style]
     with ServerProcess(command, tmp_path / "log", environment()) as app:
-        for pid in (int(app.wait_for(r"started (\d+)", TIMEOUT)[1]), app.pid):
+        pids = [int(app.wait_for(r"started (\d+)", TIMEOUT)[1]), app.pid]
+        for pid in pids[::-1] if style == "uvicorn" else pids:  # an exit status allows for a lag
             os.kill(pid, getattr(signal, name))
         app.process.wait(TIMEOUT)
     broker.assert_queue("jobs.dead", ready=0)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
 from ..common import logger
-from ..failures import error_chain
+
+_check_is_queued = threading.Lock()
 
 
 def call_handler(function: Callable[..., Any], *args: Any) -> Any:
@@ -20,15 +23,19 @@ def call_handler(function: Callable[..., Any], *args: Any) -> Any:
         _close_old_connections()
 
 
-async def recover_async_orm(error: BaseException) -> None:
-    """Close the connections of Django's async ORM, if a coroutine has failed because of them.
+def check_async_orm() -> None:
+    """Close the broken connections of Django's async ORM, before the next coroutine's queries.
 
-    All coroutines share these connections, so closing them after each job would break other jobs.
+    All coroutines share one thread and its connections, so closing them all would break other jobs.
     """
-    if (db := _configured_db()) is not None:
-        lost = db.OperationalError, db.InterfaceError
-        if any(isinstance(each, lost) for each in error_chain(error)):
-            await import_module("asgiref.sync").sync_to_async(_close_old_connections)()
+    if "django.db" in sys.modules and _configured_db() and _check_is_queued.acquire(blocking=False):
+        with suppress(RuntimeError):  # the interpreter is exiting
+            import_module("asgiref.sync").SyncToAsync.single_thread_executor.submit(_close_broken)
+
+
+def _close_broken() -> None:
+    _check_is_queued.release()
+    _close_old_connections(only_after_errors=True)
 
 
 def _configured_db() -> Any:
@@ -37,12 +44,13 @@ def _configured_db() -> Any:
     return db if is_imported and sys.modules["django.conf"].settings.configured else None
 
 
-def _close_old_connections() -> None:
+def _close_old_connections(only_after_errors: bool = False) -> None:
     if "django.db" not in sys.modules or (db := _configured_db()) is None:
         return
     try:
         for connection in db.connections.all(initialized_only=True):
-            if not connection.in_atomic_block:  # a `TestCase` may have shared its connection
+            is_due = connection.errors_occurred or not only_after_errors
+            if is_due and not connection.in_atomic_block:  # a `TestCase` may have shared it
                 connection.close_if_unusable_or_obsolete()
     except Exception as error:  # noqa: BLE001 -- it must not change the outcome of a job
         logger.warning("cannot close an old Django database connection: %s", str(error))

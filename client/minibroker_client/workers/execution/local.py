@@ -9,7 +9,7 @@ from ...aio.undo import result_of
 from ..common import logger
 from ..failures import Failure
 from ..handlers import Handler
-from .django_connections import recover_async_orm
+from .django_connections import check_async_orm
 from .executor import Executor, argument_for
 from .results import Result, Success, awaited, time_limit_error
 from .threads import HandlerThreads
@@ -58,9 +58,8 @@ class LocalExecutor(Executor):
         if handler.is_async:
             try:  # `awaited`, inlined
                 result: Result = Success(await handler.function(argument_for(handler, message)))
-            except Exception as error:
-                await recover_async_orm(error)
-                raise
+            finally:
+                check_async_orm()
         elif handler.timeout is None:
             result = await self._threads.submit(handler, message)
         else:

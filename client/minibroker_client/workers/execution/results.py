@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from ...exceptions import DoNotRetry, TimeLimitExceeded
 from ..failures import Failure
 from ..handlers import NO_GENERATORS, Handler
-from .django_connections import recover_async_orm
+from .django_connections import check_async_orm
 
 
 @dataclass(slots=True)
@@ -25,14 +25,13 @@ Result: TypeAlias = Success | Failure
 
 async def awaited(value: Any) -> Any:
     """Await a function's result if possible: a decorator can hide a coroutine function."""
-    try:
-        if isawaitable(value):
+    if isawaitable(value):
+        try:
             value = await value
-        while isinstance(value, CoroutineType):
-            value = await value
-    except Exception as error:
-        await recover_async_orm(error)
-        raise
+            while isinstance(value, CoroutineType):
+                value = await value
+        finally:
+            check_async_orm()
     return reject_generator(value)
 
 
