@@ -291,7 +291,7 @@ class Queue(BaseQueue):
         Expired entries are dead-lettered after the deliveries.
         """
         now = self.vhost.now()
-        check_expiry = self._must_check_head(now)
+        check_expiry = self._must_check_head(now) or (self.expiring and self._serves_worker())
         budget = self.vhost.work_batch_size
         expired: list[Entry] = []
         try:
@@ -318,6 +318,10 @@ class Queue(BaseQueue):
             self._expire(now, self.vhost.work_batch_size)
         if self.is_awaited:
             self._offer_room()
+
+    def _serves_worker(self) -> bool:
+        """Return whether the next consumer uses `jobs.qos`, and so must get no expired entry."""
+        return bool(self.waiting) and self.waiting[0].channel.connection._prefetch is not None
 
     def _next_consumer_blocked(self) -> bool:
         """Return whether the limits of channels or connections keep the next entry in the queue."""
