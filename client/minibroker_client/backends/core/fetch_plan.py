@@ -23,6 +23,8 @@ MAX_IDLE_INTERVAL = 0.05
 """Seconds between the polls of a queue that has long been idle, if polls are fast."""
 MAX_POLL_INTERVAL = 0.25
 """The longest time between two polls of a queue, in seconds."""
+POLLING_SHARE, MAX_TURN_INTERVAL = 0.1, 5.0
+"""The part of its time that a free slot may wait for polls, and their longest interval."""
 MIN_BLOCKING_WAIT = 0.1
 """The shortest wait worth blocking for. Redis checks its timeouts ten times a second."""
 BLOCKING_FRACTION = 0.05
@@ -68,3 +70,11 @@ def record_fetch(
             # A queue that had a message recently, such as a reply queue, is polled sooner.
             interval = min((now - queue.last_leased) / 8, MAX_IDLE_INTERVAL)
             queue.next_poll = now + min(max(interval, 4 * cost, BRIEF_WAIT), MAX_POLL_INTERVAL)
+
+
+def postpone_polls(asked: Iterable[RemoteQueue], cost: float, now: float) -> None:
+    """Poll idle queues less often, because their turns have delayed a message by `cost` seconds."""
+    earliest = now + min(cost / POLLING_SHARE, MAX_TURN_INTERVAL)
+    for queue in asked:
+        if queue.next_poll:
+            queue.next_poll = max(queue.next_poll, earliest)

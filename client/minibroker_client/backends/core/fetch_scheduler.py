@@ -14,7 +14,14 @@ from operator import attrgetter
 
 from .calls import Phase
 from .driver import DriverError, Interruptible
-from .fetch_plan import BRIEF_WAIT, MAX_POLL_INTERVAL, FetchPlan, plan_fetch, record_fetch
+from .fetch_plan import (
+    BRIEF_WAIT,
+    MAX_POLL_INTERVAL,
+    FetchPlan,
+    plan_fetch,
+    postpone_polls,
+    record_fetch,
+)
 from .queue import RemoteQueue, consumed_queues
 from .shared import group_by
 from .stored_queue import RemoteEntry
@@ -120,17 +127,20 @@ class FetchScheduler:
         begun = time.monotonic()
         self._is_blocked = wait > BRIEF_WAIT
         shared = self._connection._prefetch
+        is_in_turn = shared is not None and sum(plan.wanted.values()) > shared.room
         try:
-            if shared is None or sum(plan.wanted.values()) <= shared.room:
-                entries, asked = self._leases.lease(plan.wanted, wait), list(plan.wanted)
-            else:
+            if is_in_turn:
                 entries, asked = self._turns.lease(plan.wanted, wait)
+            else:
+                entries, asked = self._leases.lease(plan.wanted, wait), list(plan.wanted)
         finally:
             self._is_blocked = False
         self._turns.found_empty = set(() if entries else asked)
         delivered = {entry.queue for entry in entries}
         now = time.monotonic()
         record_fetch(asked, delivered, 0.0 if wait > BRIEF_WAIT else now - begun, now)
+        if is_in_turn and entries and plan.wait <= BRIEF_WAIT:
+            postpone_polls(asked, now - begun, now)
         self._deliver(entries)
         return bool(entries)
 
