@@ -71,7 +71,9 @@ class Run:
 
     def verdict(self, session: Session) -> Crashed | None:
         """Return the crashes that the evidence shows, without those that were outages."""
-        return self.evidence and _crashes_in(self.evidence, session, len(self.retractions))
+        if self.evidence is None:
+            return None
+        return _crashes_in(self.evidence, session, len(self.retractions))
 
     def delete_evidence(self) -> None:
         """Delete the evidence and its retractions, once the record has replaced them."""

@@ -147,6 +147,8 @@ class Jobs:
             self._requeue_later(job)
         except asyncio.CancelledError:  # a stop, or the end of the event loop
             is_cancelled = True
+            if job.message._state == "ACK":
+                logger.warning("%s was interrupted after its ack, so it is not requeued", str(job))
             self._requeue_later(job)
         except BaseException:
             crashes.end(job, crashed=True)

@@ -120,11 +120,13 @@ class Scheduler:
         if self.is_stopping or self._suspects or self._isolated:
             self._is_adjusted = True
             return 0
-        lost = sum(isinstance(each, Job) and each.message.channel.closed for each in self.running)
+        # After an early ack or a lost connection, the broker no longer counts a running job.
+        delivered = (each for each in self.running if isinstance(each, Job) and not each.is_fetched)
+        uncounted = sum(not job.uses_prefetch for job in delivered)
         stuck = [job for each in self._waiting if self._is_stuck(each) for job in self.held(each)]
         without_slot = sum(job.uses_prefetch for job in (*stuck, *self.parked))
-        self._is_adjusted = bool(lost or without_slot)
-        usable = self.capacity - lost
+        self._is_adjusted = bool(uncounted or without_slot)
+        usable = self.capacity - uncounted
         return usable + without_slot + self.limits.prefetch if usable > 0 else 0
 
     def _is_stuck(self, handler: Handler) -> bool:

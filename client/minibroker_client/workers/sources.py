@@ -168,10 +168,10 @@ class Source:
             interval = min(max(now - job.received, POLL_INTERVAL), self._job_wait)  # it doubles
             self._check_at(now + (min(interval, left) if left > 0 else interval))
         elif self._may_pause():
+            await self._jobs.prefetch.update()  # or another queue's job would take its place
             await self.subscription.cancel()
             self.hand_back()
-            is_rare = self._jobs.prefetch.is_exact
-            self._tolerated_wait = inf if is_rare else self._deadline(job) - job.received
+            self._tolerated_wait = self._deadline(job) - job.received
             self._paused.set()
 
     async def _fetch_while_paused(self, session: Session, channel: Channel) -> None:
@@ -183,7 +183,7 @@ class Source:
             await self.subscription.consume(session, channel)
 
     async def _fetch_some(self, session: Session, channel: Channel) -> float:
-        """Return how long the next messages had to wait for slots, or -1 if the queue is empty."""
+        """Return how long the next messages had to wait for slots, or -1 to stop fetching."""
         waited = 0.0
         for _ in range(2 * self.handler.concurrency):  # as many as run and wait with a consumer
             fetch, since = Fetch(self.handler, self._loop.create_future()), self._loop.time()
@@ -191,7 +191,9 @@ class Source:
             try:
                 await self._keep_queue_alive(session, channel, fetch.granted)
                 waited += self._loop.time() - since
-                if (job := await self._get(session, channel)) is None:
+                # Under an exact limit, a fetched job would take the slot of a delivered one.
+                may_consume = self._jobs.prefetch.is_exact and not self._scheduler.parked
+                if may_consume or (job := await self._get(session, channel)) is None:
                     return -1
                 self._jobs.admit(job)
             finally:

@@ -32,10 +32,12 @@ class Site:
     async def handle(self, message):
         now = round(asyncio.get_running_loop().time())
         self.starts.append((message.routing_key, now, message.redelivered))
+        if message.headers.get("ack early"):
+            message.ack()
         await asyncio.sleep(message.payload)
 
-    def send(self, queue, *seconds):
-        publish(self.broker, *seconds, routing_key=queue)
+    def send(self, queue, *seconds, **properties):
+        publish(self.broker, *seconds, routing_key=queue, **properties)
         self.wait(0.01)
 
     def wait(self, seconds):
@@ -84,6 +86,26 @@ def test_prefetched_jobs_of_limited_handlers_do_not_keep_a_slot_empty(site):
     for queue in "abc":
         site.send(queue, *[9] * 5)
     assert site.starts == [(queue, 0, False) for queue in "abc"]
+
+
+def test_early_ack_causes_at_most_one_hand_back(site):
+    site.start("abc")
+    site.send("a", 100, headers={"ack early": True})
+    for queue in "abc":
+        site.send(queue, *[100] * 3)
+    site.wait(1000)
+    assert [second for _, second, _ in site.starts] == list(range(0, 1000, 100))
+    assert sum(is_redelivered for *_, is_redelivered in site.starts) <= 1
+
+
+@pytest.mark.parametrize(("ttl", "runs"), [(9, 0), (11, 1)])
+def test_job_that_has_overtaken_another_still_expires(site, ttl, runs):
+    site.start(["a", Queue("b", max_priority=5)])
+    site.send("a", 10)
+    site.send("b", 1)
+    site.send("b", 1, priority=5, expiration=ttl)
+    site.wait(20)
+    assert len(site.starts) == 2 + runs
 
 
 def test_job_stays_in_its_queue_while_its_slot_is_out_of_service(site):

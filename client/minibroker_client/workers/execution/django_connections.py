@@ -47,8 +47,9 @@ def _configured_db() -> Any:
 def _close_old_connections(only_after_errors: bool = False) -> None:
     if "django.db" not in sys.modules or (db := _configured_db()) is None:
         return
+    options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
     try:
-        for connection in db.connections.all(initialized_only=True):
+        for connection in db.connections.all(**options):
             is_due = connection.errors_occurred or not only_after_errors
             if is_due and not connection.in_atomic_block:  # a `TestCase` may have shared it
                 connection.close_if_unusable_or_obsolete()
