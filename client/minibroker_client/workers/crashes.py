@@ -75,6 +75,11 @@ class Run:
             return None
         return _crashes_in(self.evidence, session, len(self.retractions))
 
+    def delete_record(self) -> None:
+        """Delete the record of a job that does not start yet."""
+        _ack(self.record)
+        self.record = None
+
     def delete_evidence(self) -> None:
         """Delete the evidence and its retractions, once the record has replaced them."""
         for each in (self.evidence, *self.retractions):
@@ -107,6 +112,7 @@ class CrashRecords:
         self._runs[job] = run
         await self._write(job, run)
         if _awaits_retraction(job, run.verdict(job.session)):
+            run.delete_record()
             await asyncio.sleep(RETRACTION_WAIT)
             if job in self._runs:
                 await self._write(job, run)
@@ -114,8 +120,7 @@ class CrashRecords:
         if (crashed := run.verdict(job.session)) is None:
             run.delete_evidence()
         else:
-            _ack(run.record)
-            run.record = None
+            run.delete_record()
         return crashed
 
     async def record(self, job: Job, crashes: int, is_alone: bool) -> None:

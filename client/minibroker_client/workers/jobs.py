@@ -246,6 +246,7 @@ class Jobs:
             "%s failed during a stop, so it is requeued: %s %r", str(job), failure.name,
             failure.text,
         )  # fmt: skip
+        self._sources[job.handler].crashes.end(job)
         await self.stop.before_requeue()
         self.hand_back(job)
 

@@ -21,15 +21,12 @@ class SharedPrefetch:
     def __init__(self, scheduler: Scheduler) -> None:
         self.consumer_limits = 0
         """The sum of the consumers' own limits. Only a lower shared limit has an effect."""
-        self._scheduler, self._limits = scheduler, scheduler.limits
+        self.is_exact = False
+        """Whether the broker delivers only jobs that can start."""
+        self._scheduler = scheduler
         self._dialect: Dialect | None = None
         self._sent: int | None = None
         self._lock = asyncio.Lock()
-
-    @property
-    def is_exact(self) -> bool:
-        """Whether the broker delivers only jobs that can start."""
-        return self._dialect is not None and not self._limits.prefetch
 
     @property
     def is_outdated(self) -> bool:
@@ -44,6 +41,7 @@ class SharedPrefetch:
         async with self._lock:
             if dialect is not self._dialect:
                 self._dialect, self._sent = dialect if dialect.shares_prefetch else None, None
+                self.is_exact = dialect.shares_prefetch and not self._scheduler.limits.prefetch
         await self.update()
 
     async def maintain(self) -> None:

@@ -64,15 +64,21 @@ def test_killed_program_is_a_failure_if_no_stop_follows(broker, serve, monkeypat
     broker.assert_queue("jobs.dead", ready=1, within=TIMEOUT)
 
 
-def test_signal_does_not_excuse_a_later_run(broker, monkeypatch):
+def test_signal_does_not_excuse_a_later_run(broker, channel, monkeypatch, caplog):
     monkeypatch.setattr(stopping, "STOP_LAG", 0.02)
     worker, runs = Worker(broker), []
-    worker.handler("jobs")(lambda body: runs.append(body) or fail(body))
-    with worker:
+
+    @worker.handler("jobs")
+    def handle(body):
         worker._run._stop.ends_process = True
-        publish(broker, 7)
+        runs.append(body)
+        fail(body)
+
+    redeliver(broker, channel, 7)
+    with worker:
         broker.assert_queue("jobs.dead", ready=1, within=TIMEOUT)
     assert runs == [7, 7]
+    assert "may have crashed" not in caplog.text
 
 
 def test_closing_the_client_before_the_worker_requeues_the_job(broker, channel):

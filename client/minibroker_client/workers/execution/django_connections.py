@@ -16,6 +16,8 @@ _check_is_queued = threading.Lock()
 
 def call_handler(function: Callable[..., Any], *args: Any) -> Any:
     """Call a function, and check the thread's database connections before and after it."""
+    if "django.db" not in sys.modules:
+        return function(*args)
     _close_old_connections()
     try:
         return function(*args)
@@ -45,7 +47,7 @@ def _configured_db() -> Any:
 
 
 def _close_old_connections(only_after_errors: bool = False) -> None:
-    if "django.db" not in sys.modules or (db := _configured_db()) is None:
+    if (db := _configured_db()) is None:
         return
     options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
     try:
