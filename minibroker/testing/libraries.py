@@ -101,6 +101,10 @@ LIBRARIES = {
 }
 APPLICATION_ROLES = frozenset({Role.FRAMEWORK, Role.USER})
 """The roles of code that acts on its own behalf."""
+JOB_PAUSES = frozenset({
+    "minibroker_client.workers.crashes.check", "minibroker_client.workers.stopping.may_have_caused",
+})  # fmt: skip
+"""The functions in which a `Worker` sleeps briefly in the middle of a job, as a handler might."""
 CALLBACK_LOGS = dict(each.callback_log for each in LIBRARIES.values() if each.callback_log)
 START_UPS = frozenset(each.start_up for each in LIBRARIES.values() if each.start_up)
 

@@ -38,7 +38,6 @@ class Stop:
         now = asyncio.get_running_loop().time()
         lag = failure.stop_lag or min(now - started, SIGNAL_LAG)  # quick failures stay quick
         while lag > SHORTEST_PROGRAM and not (self._is_ending() or self.requested.is_set()):
-            # The test kit's clock waits for a sleeping job, but not for one that awaits an event.
             await asyncio.sleep(min(lag, POLL_INTERVAL))
             lag -= POLL_INTERVAL
         # If the worker keeps running for a while, the signal cannot explain the later jobs.

@@ -23,7 +23,7 @@ from typing import Any, TypeAlias
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
-from ..libraries import START_UPS, Role, callers, module_of, role_of, role_of_module
+from ..libraries import JOB_PAUSES, START_UPS, Role, callers, module_of, role_of, role_of_module
 from ..patches.origins import BROKER_THREADS
 from .greenlets import greenlets
 
@@ -249,11 +249,13 @@ def has_unstarted_task() -> bool:
     )
 
 
-def _is_in_user_code(frames: Iterable[FrameType]) -> bool:
+def _is_in_user_code(frames: list[FrameType]) -> bool:
     """Return whether a stack (innermost frame first) is in user code, not in a client or a wait."""
     modules = [each for each in map(module_of, frames) if not each.startswith("eventlet.hubs")]
     if not modules or modules[0] in WAITING_MODULES:
         return False
+    if any(f"{module_of(each)}.{each.f_code.co_name}" in JOB_PAUSES for each in frames[:2]):
+        return True
     roles = (each for each in map(role_of_module, modules) if each is not Role.RUNTIME)
     return next(roles, None) is Role.USER
 
