@@ -228,7 +228,7 @@ started = threading.Event()
 worker.handler("jobs")(lambda _: (started.set(), threading.Event().wait()))
 worker.handler("echo")(str)
 worker.start()
-client.send("echo", client.call("echo", 7))
+client.send("mail", client.call("echo", 7))
 started.wait()
 """
 

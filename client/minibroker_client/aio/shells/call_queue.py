@@ -64,6 +64,8 @@ class CallQueue:
         self._waiting: list[Call] = []
         self._lock = threading.Lock()
         """Protects `_waiting`, which the thread empties."""
+        self._running = threading.Lock()
+        """Keeps the calls in order when the event loop takes over from the thread at exit."""
 
     def request(self, kind: str, function: Callable[[], T], queue: str = "") -> asyncio.Future[T]:
         """Queue a call and return its future. Cancelling the future skips a call not yet begun."""
@@ -83,15 +85,17 @@ class CallQueue:
         try:
             self._submit(self._run_waiting)
         except RuntimeError:  # Python ends an executor's thread before it runs the exit handlers
-            if threading.main_thread().is_alive():
-                raise
             self._run_waiting()
 
     # -- On the thread
 
     def _run_waiting(self) -> None:
-        with self._lock:
-            calls, self._waiting = self._waiting, []
+        with self._running:
+            with self._lock:
+                calls, self._waiting = self._waiting, []
+            self._run_in_batches(calls)
+
+    def _run_in_batches(self, calls: list[Call]) -> None:
         for kind, group in groupby(calls, attrgetter("kind")):
             batch = [each for each in group if each.future is None or not each.future.cancelled()]
             if kind == SEND:
