@@ -32,6 +32,7 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
 
         class Selector(selectors.SelectSelector):
             def select(_, timeout=None):  # noqa: N805 -- `self` is the loop
+                self.milliseconds += 1e-6  # a timer can fire just before its time
                 if step := ceil(timeout * 1000):
                     self.milliseconds += step
                     clock.advance(step / 1000)
