@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 from minibroker_client import Queue, Worker
 from minibroker_client.backends.core import fetch_plan
-from minibroker_client.backends.core.fetch_plan import BRIEF_WAIT, MAX_IDLE_INTERVAL
+from minibroker_client.backends.core.fetch_plan import BRIEF_WAIT, MAX_IDLE_INTERVAL, postpone_polls
 from minibroker_client.backends.core.fetch_scheduler import FetchScheduler
 
 from ...support.waiting import wait_until
@@ -133,3 +134,10 @@ def test_a_fetch_does_not_block_on_an_idle_queue_while_an_ack_is_expected(
     busy = [index for index, (names, _) in enumerate(leases) if "busy" in names]
     meanwhile = leases[busy[2] : busy[-1]]
     assert [wait for names, wait in meanwhile if names == {"idle"} and wait > BRIEF_WAIT] == []
+
+
+@pytest.mark.parametrize(("cost", "next_poll"), [(0.001, 100.05), (0.2, 102), (3, 105)])
+def test_only_slow_polls_of_idle_queues_are_postponed(cost, next_poll):
+    idle, busy = SimpleNamespace(next_poll=100.05), SimpleNamespace(next_poll=0)
+    postpone_polls([idle, busy], cost, now=100)
+    assert (idle.next_poll, busy.next_poll) == (next_poll, 0)
