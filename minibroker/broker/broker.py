@@ -56,6 +56,7 @@ from .ticker import Ticker
 if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not load asyncio.
     import ssl
 
+    from ..common.directory_options import DirectoryOptions
     from ..history import MessageHistory
     from ..server import HostedServer, Server, ServerSettings, Serving
     from ..server.listener import _Socket
@@ -268,6 +269,20 @@ class Broker:
         history = MessageHistory(self._lock, seconds, limit)
         history.fit_into(memory_limit)
         return history
+
+    @classmethod
+    def _open_directory(
+        cls, path: str, options: DirectoryOptions, profile: str | Profile = DEFAULT
+    ) -> Self:
+        """Open a data directory for a client, whose connection then calls `_require_options`.
+
+        Only the options that cannot wait are used here: `fsync` cannot be weakened later, and the
+        others affect the writes during opening and the size of the disk reserve.
+        """
+        return cls(
+            profile=profile, data=path, fsync=options.fsync or "always", compress=options.compress,
+            disk_limit=options.disk_limit,
+        )  # fmt: skip
 
     def _prepare(self) -> None:
         """Hook for the test kit to extend `_model` before the first virtual host is created."""
@@ -1288,9 +1303,17 @@ class Broker:
         if self._durability is not None:
             self._durability.require_fsync(fsync)
 
-    def _require_compression(self, compress: str | None) -> None:
-        if self._durability is not None:
-            self._durability.require_compression(compress)
+    def _require_options(self, options: DirectoryOptions) -> None:
+        """Apply a client's options, unless another client or the application has asked for more.
+
+        Raises `ValueError` if an option is invalid. The broker must have a data directory.
+        """
+        assert self._durability is not None
+        if options.fsync is not None:
+            self.require_fsync(options.fsync)
+        self._durability.require_compression(options.compress)
+        self.require_disk_limits(options.disk_limit, options.disk_free_limit, options.drop_oldest)
+        self._require_message_size(options.max_message_size)
 
     def _require_message_size(self, max_message_size: int | str | None) -> None:
         """Raise the message size limit for new channels. Raises `ValueError` if it is invalid.

@@ -8,9 +8,9 @@ import os
 import signal
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from ..common.descriptors import raise_open_file_limit
+from ..common.directory_options import DirectoryOptions
 from ..common.stop_flag import StopFlag
 from ..server.hosting import HostedServer
 from ..server.listener import Server
@@ -31,8 +31,8 @@ logger = logging.getLogger("minibroker.broker")
 class OnDemandBroker:
     """A broker that serves its data directory for as long as it has clients."""
 
-    def __init__(self, directory: Path, lock: ServingLock, options: dict[str, Any]) -> None:
-        """Open the directory and accept clients. `options` are arguments for `Broker`."""
+    def __init__(self, directory: Path, lock: ServingLock, options: DirectoryOptions) -> None:
+        """Open the directory and accept clients."""
         self._stopping = StopFlag()
         self._accepted = -1
         """The number of accepted clients at the last check, or -1 if any was connected."""
@@ -46,7 +46,7 @@ class OnDemandBroker:
         raise_open_file_limit()
         for name, value in remaining_limits().items():
             logger.warning("the broker process has inherited the hard limit %s=%d", name, value)
-        self._broker = Broker(data=directory, **options)
+        self._broker = Broker._open_directory(str(directory), options)
         self._lock = lock
         self._listener = new_listener(self._broker, self._stopping.set)
         self._owns_directory = self._listener.address.owns_directory

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
+from ..common.directory_options import DirectoryOptions
 from ..errors import LogLocked
 from ..shared import handshake
 from ..shared.files import ServingLock, remove_endpoints
@@ -37,7 +38,7 @@ def main(job: dict[str, Any]) -> NoReturn:
         remove_endpoints(directory)
         from .on_demand import OnDemandBroker  # noqa: PLC0415 -- see the module docstring
 
-        broker = OnDemandBroker(directory, lock, job["options"])
+        broker = OnDemandBroker(directory, lock, DirectoryOptions.from_mapping(job["options"]))
     except Exception as error:  # noqa: BLE001 -- raised by the client
         _report(handshake.error_message(error))
         os._exit(1)

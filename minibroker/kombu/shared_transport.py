@@ -6,20 +6,17 @@ import socket
 from typing import Any
 from urllib.parse import urlencode
 
-from .. import shared
 from ..common.advice import did_you_mean
+from ..common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
 from ..common.file_urls import file_url, parse_file_url
 from ..errors import LogError
+from ..shared.connecting import connect_with
 from ..version import __version__
 from .conversions import base, exceptions, pyamqp
 from .shared_connection import SharedConnection
 
 SCHEME = "minibroker+file"
-STORAGE_OPTIONS = (
-    "compress", "disk_free_limit", "disk_limit", "drop_oldest", "fsync", "max_message_size",
-)  # fmt: skip
-"""The transport options and URL parameters that are passed to `shared.connect`."""
-URL_PARAMETERS = (*STORAGE_OPTIONS, "shared")
+URL_PARAMETERS = (*DIRECTORY_OPTIONS, "shared")
 """`shared` has no effect. It is accepted so that a prefix is enough to adapt the client's URL."""
 CONNECTION_OPTIONS = frozenset({
     "blocked_timeout", "client_properties", "confirm_publish", "connect_timeout", "on_blocked",
@@ -55,9 +52,8 @@ def _parse_url(client: Any) -> tuple[str, dict[str, str]]:
         raise ValueError(f"minibroker+{client.hostname} does not name a directory: {usage}")
     for name, _ in query:
         if name not in URL_PARAMETERS:
-            hint = (
-                did_you_mean(name, URL_PARAMETERS) or f"; available: {', '.join(STORAGE_OPTIONS)}"
-            )
+            available = ", ".join(sorted(DIRECTORY_OPTIONS))
+            hint = did_you_mean(name, URL_PARAMETERS) or f"; available: {available}"
             raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     return directory, dict(query)
 
@@ -105,7 +101,6 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
         options = {
             "confirm_publish": True,
             "connect_timeout": client.connect_timeout,
-            "fsync": "always",
             **self._parameters,
             **client.transport_options,
         }
@@ -123,9 +118,9 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
         return connection
 
     def _dial(self, options: dict[str, Any]) -> socket.socket:
-        storage = {name: options[name] for name in STORAGE_OPTIONS if name in options}
+        storage = DirectoryOptions.for_application(options)
         try:
-            return shared.connect(self._directory, timeout=options["connect_timeout"], **storage)
+            return connect_with(self._directory, "broker", storage, options["connect_timeout"])
         except LogError as error:  # Kombu and Celery report and retry only connection errors
             text = f"cannot open the data directory {self._directory}: {error}"
             raise exceptions.RecoverableConnectionError(text) from error

@@ -8,6 +8,7 @@ from typing import Any
 
 from ..clock import ManualClock
 from ..common.advice import closest_match, warn_user
+from ..common.directory_options import DIRECTORY_OPTIONS
 from ..errors import AMQPError
 from ..version import __version__
 from ..wire.amqp import spec
@@ -18,7 +19,7 @@ from .kombu_channel import Channel
 from .kombu_connection import Connection
 from .misuse import detector
 from .server_urls import check_server_url
-from .shared_transport import CONNECTION_OPTIONS, STORAGE_OPTIONS, SharedTransport, names_directory
+from .shared_transport import CONNECTION_OPTIONS, SharedTransport, names_directory
 
 NONSTANDARD_QOS_VERSIONS = (3, 3), (4, 0)
 """The range of RabbitMQ versions (end exclusive) in which `global` in qos is nonstandard."""
@@ -33,7 +34,7 @@ OPTIONS = frozenset({
     "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
 })  # fmt: skip
 """The transport options that this transport or Kombu itself reads."""
-SHARED_OPTIONS = OPTIONS | CONNECTION_OPTIONS | set(STORAGE_OPTIONS)
+SHARED_OPTIONS = OPTIONS | CONNECTION_OPTIONS | set(DIRECTORY_OPTIONS)
 """The transport options of `minibroker+file://`."""
 
 

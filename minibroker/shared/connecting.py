@@ -11,8 +11,8 @@ from math import inf
 from pathlib import Path
 from typing import Any, Literal
 
+from ..common.directory_options import DirectoryOptions
 from ..common.real_time import monotonic
-from ..common.text_values import parse_names
 from ..common.unix_sockets import unix_socket
 from ..errors import LogError, LogLocked
 from . import handshake
@@ -70,15 +70,24 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
         TimeoutError: The broker did not answer in time.
         ValueError: An option is invalid.
     """
+    options = DirectoryOptions(
+        fsync, compress, disk_limit, disk_free_limit, drop_oldest, max_message_size
+    )
+    return connect_with(directory, service, options, timeout)
+
+
+def connect_with(
+    directory: str | os.PathLike[str],
+    service: Literal["broker", "http"],
+    options: DirectoryOptions,
+    timeout: float | None,
+) -> socket.socket:
+    """Connect to a directory's broker as `connect` does, with the options as one record."""
     path = Path(os.path.realpath(directory))
     start = monotonic()
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
-    request = {
-        "service": service, "fsync": fsync, "compress": compress, "disk_limit": disk_limit,
-        "disk_free_limit": disk_free_limit, "max_message_size": max_message_size,
-        "drop_oldest": parse_names("drop_oldest", drop_oldest) or None,
-    }  # fmt: skip
+    request = {"service": service, **options.to_dict()}
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
@@ -87,7 +96,6 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
             sock.settimeout(timeout)
             return sock
         if launch is None:
-            options = {"fsync": fsync or "always", "compress": compress, "disk_limit": disk_limit}
             launch = _launch_unless_served(path, options, exclusive_end)
         if monotonic() >= end:
             raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")
@@ -97,7 +105,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
             launch = None
 
 
-def _launch_unless_served(directory: Path, options: dict[str, Any], end: float) -> Launch | None:
+def _launch_unless_served(directory: Path, options: DirectoryOptions, end: float) -> Launch | None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         return None if is_served(directory) else Launch(directory, options)

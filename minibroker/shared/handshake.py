@@ -4,7 +4,8 @@ Each message is one line of JSON:
 
 1. The server sends a random `challenge`.
 2. The client creates the proof file for that challenge in the directory, and sends its request.
-3. The server deletes the proof file, and replies with `{}` or an error.
+3. The server deletes the proof file, and replies with an error or with `applied`: the names of
+   the `DirectoryOptions` that it supports. It ignores the request's other fields.
 
 Creating the file shows that the client may write the directory, whichever mechanism grants that
 right. Deleting it shows the same about the server, which matters on a TCP port that any program may
@@ -21,13 +22,11 @@ from pathlib import Path
 from typing import Any
 
 from ..common.advice import warn_user
+from ..common.directory_options import DIRECTORY_OPTIONS
 from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown, describe_corruption
 from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
-DISK_LIMITS = "disk_limit", "disk_free_limit", "drop_oldest"
-LIMITS = *DISK_LIMITS, "max_message_size"
-"""Request fields that a server lists as `applied` in its reply, because older ones ignore them."""
 NO_ACCESS = "connecting to a shared data directory requires write access"
 _ERRORS: dict[str, type[Exception]] = {
     each.__name__: each for each in (LogLocked, LogVersionUnknown, PermissionError, ValueError)
@@ -115,8 +114,10 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     finally:
         proof.unlink(missing_ok=True)
     raise_if_error(reply)
-    for name in LIMITS:
-        if request.get(name) is not None and name not in reply.get("applied", ()):
+    # 0.2.0 has no list and supports only `fsync`. 0.3.0 and 0.4.0 list neither that nor `compress`.
+    applied = {"fsync", "compress", *reply["applied"]} if "applied" in reply else {"fsync"}
+    for name in DIRECTORY_OPTIONS:
+        if request.get(name) is not None and name not in applied:
             warn_user(f"{name} has no effect until the older broker for {directory} is restarted")
 
 

@@ -15,6 +15,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from ..common.directory_options import DirectoryOptions
 from ..errors import LogError
 from . import handshake
 from .isolation import broker_environment, library_path
@@ -51,13 +52,13 @@ def freeze_support() -> None:
 class Launch:
     """A broker process that is starting. It continues even if this object is abandoned."""
 
-    def __init__(self, directory: Path, options: dict[str, Any]) -> None:
-        """Start the process. `options` are arguments for `Broker`. Raises `LogError`."""
+    def __init__(self, directory: Path, options: DirectoryOptions) -> None:
+        """Start the process. Raises `LogError`."""
         self.directory = directory
         self._output = b""
         # The package may have been found by an import hook, which the process does not load.
         job = {
-            "directory": str(directory), "options": options,
+            "directory": str(directory), "options": options.to_dict(),
             "root": str(Path(__file__).parents[2]), "path": library_path(),
         }  # fmt: skip
         try:

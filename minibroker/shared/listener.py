@@ -15,6 +15,7 @@ from threading import Thread
 from typing import Any, Protocol
 
 from ..common.descriptors import ensure_spare_descriptors
+from ..common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
 from ..errors import LogError, LogLocked
 from ..server.accepting import RETRY_DELAY, new_accept_outage
 from ..server.listener import Accepting
@@ -51,19 +52,8 @@ class HttpApi(Protocol):
 class Storage(Protocol):
     """The storage operations that clients can request. `Broker` implements it."""
 
-    def require_fsync(self, fsync: str) -> None:
-        """Switch to an fsync policy if it is stronger than the current one."""
-
-    def _require_compression(self, compress: str | None) -> None:
-        """Enable compression, unless `compress` is `None`."""
-
-    def require_disk_limits(
-        self, disk_limit: str | None, disk_free_limit: str | None, drop_oldest: list[str] | None
-    ) -> None:
-        """Apply disk limits that are stricter than the current ones."""
-
-    def _require_message_size(self, max_message_size: int | str | None) -> None:
-        """Raise the message size limit, unless it is already higher."""
+    def _require_options(self, options: DirectoryOptions) -> None:
+        """Apply a client's options. Raises `ValueError` if one is invalid."""
 
     def directory_is_in_place(self) -> bool:
         """Return whether the data directory's path still leads to the broker's log."""
@@ -236,7 +226,7 @@ class DirectoryListener:
             return
         self.accepted += 1
         self._clients = {sock, *self._open_clients()}
-        await loop.sock_sendall(sock, handshake.encode({"applied": handshake.LIMITS}))
+        await loop.sock_sendall(sock, handshake.encode({"applied": [*DIRECTORY_OPTIONS]}))
         if service == "broker":
             await self._server._serve_directory_client(sock)
         elif service == "backup":
@@ -289,12 +279,7 @@ class DirectoryListener:
             raise LogError(f"the running broker does not offer the service {service!r}")
         ensure_spare_descriptors(sock.fileno())
         if self._storage is not None:
-            if request.get("fsync") is not None:
-                self._storage.require_fsync(request["fsync"])
-            if request.get("compress") is not None:
-                self._storage._require_compression(request["compress"])
-            self._storage.require_disk_limits(*map(request.get, handshake.DISK_LIMITS))
-            self._storage._require_message_size(request.get("max_message_size"))
+            self._storage._require_options(DirectoryOptions.from_mapping(request))
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()
         return str(service)

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from minibroker import shared
 from minibroker.common import file_urls
 from minibroker.common.advice import UsageWarning
 from minibroker.kombu import shared_transport
@@ -19,15 +18,15 @@ kombu: Any = import_module("kombu")
 
 
 class ConnectCalled(Exception):
-    """Carries the arguments of `shared.connect`."""
+    """Carries the arguments of `connect_with`."""
 
 
 @pytest.fixture(autouse=True)
 def _record_instead_of_connecting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def connect(directory: str, **options: Any) -> None:
-        raise ConnectCalled({"directory": directory, **options})
+    def connect(directory: str, service: str, options: Any, timeout: float) -> None:
+        raise ConnectCalled({"directory": directory, **options.to_dict()})
 
-    monkeypatch.setattr(shared, "connect", connect)
+    monkeypatch.setattr(shared_transport, "connect_with", connect)
     monkeypatch.chdir(tmp_path)
     for name in ("HOME", "USERPROFILE"):
         monkeypatch.setenv(name, str(tmp_path / "home"))

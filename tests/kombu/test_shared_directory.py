@@ -187,7 +187,7 @@ def test_cause_of_a_failed_start_reaches_the_caller(
     def connect(*_: object, **__: object) -> None:
         raise LogLocked("open in process 7")
 
-    monkeypatch.setattr(shared, "connect", connect)
+    monkeypatch.setattr("minibroker.kombu.shared_transport.connect_with", connect)
     with pytest.raises(kombu.exceptions.OperationalError, match="open in process 7"):
         kombu.Connection(url).ensure_connection(max_retries=0)
 

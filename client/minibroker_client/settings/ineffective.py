@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from minibroker.common.directory_options import DIRECTORY_OPTIONS
+
 from .options import BUILT_IN, LEASE_ALIASES, OPTION_PARAMETERS, OPTIONS, families_of, family_of
 from .parameters import Parameters
 from .queries import query_warnings, url_options
 from .tls import TLS_SCHEMES, key_warnings
-
-_STORAGE_OPTIONS = [each.name for each in OPTIONS if each.schemes == "file"]
 
 
 def url_warnings(options: Mapping[str, Any], place: Parameters) -> Iterator[str]:
@@ -75,7 +75,7 @@ def _superseded(options: Mapping[str, Any], place: Parameters) -> Iterator[tuple
     """Yield the names of the options that would have no effect, each with the reason."""
     family, has_envelope = family_of(place.transport), options.get("envelope")
     if place.broker is not None and getattr(place.broker, "directory", None) is not None:
-        yield from ((name, "pass it to the Broker instead") for name in _STORAGE_OPTIONS)
+        yield from ((name, "pass it to the Broker instead") for name in DIRECTORY_OPTIONS)
     # With the envelope, `visibility_timeout` also configures new SQS queues for Kombu's consumers.
     if "lease" in options and family in LEASE_ALIASES and not (family == "sqs" and has_envelope):
         yield LEASE_ALIASES[family], "'lease' overrides it"

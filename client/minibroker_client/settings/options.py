@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, Literal
 
 from minibroker.common.advice import did_you_mean, warn_user
+from minibroker.common.directory_options import DIRECTORY_OPTIONS
 from minibroker.common.text_values import BOOLEANS
 
 ALL = "all"
@@ -118,18 +119,7 @@ OPTIONS = (
     Option("manager_password", "amqp", "the password for the management API", kind="secret"),
     Option("credit", "minibroker",
            "the maximum size of prefetched deliveries, in bytes (default 16 MiB)", kind="number"),
-    Option("fsync", "file",
-           "`always` (default), `interval:100ms` or `never`; the strongest setting of a "
-           "directory's connections applies"),
-    Option("compress", "file", "`lz4`, or None"),
-    Option("disk_limit", "file", "the maximum size of the data directory, such as `500MB`"),
-    Option("disk_free_limit", "file", "the free disk space below which publishers are blocked"),
-    Option("drop_oldest", "file",
-           "the queues that drop their oldest messages at `disk_limit`, as a list or separated by "
-           "commas"),
-    Option("max_message_size", "file",
-           "a higher [message size limit](limits.md#maximum-message-size-and-queue-limits), such "
-           "as `64MB`"),
+    *(Option(name, "file", description) for name, description in DIRECTORY_OPTIONS.items()),
     Option("lease", REMOTE,
            "the seconds after which a dead consumer's messages are redelivered (default 30)",
            kind="number"),

@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.directory_options import DirectoryOptions
 from minibroker.common.lazy_imports import LazyModule
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
@@ -17,9 +18,9 @@ from .base import Address
 from .directories import directory_of, operational_errors
 
 if TYPE_CHECKING:
-    from minibroker import shared
+    from minibroker.shared import connecting
 else:
-    shared = LazyModule("minibroker.shared")
+    connecting = LazyModule("minibroker.shared.connecting")
 
 MASK = "**"
 TLS_OPTIONS = frozenset({
@@ -71,14 +72,10 @@ def dial_directory(address: Address) -> socket.socket:
         TimeoutError: The broker did not answer within the connect timeout.
         ValueError: An option is invalid.
     """
-    options = address.options
+    options = DirectoryOptions.for_application(address.options)
     with operational_errors():
-        return shared.connect(
-            directory_of(address), fsync=options.get("fsync", "always"),
-            compress=options.get("compress"), disk_limit=options.get("disk_limit"),
-            disk_free_limit=options.get("disk_free_limit"), drop_oldest=options.get("drop_oldest"),
-            max_message_size=options.get("max_message_size"), timeout=address.connect_timeout,
-        )  # fmt: skip
+        directory = directory_of(address)
+        return connecting.connect_with(directory, "broker", options, address.connect_timeout)
 
 
 def _connect(address: Address, default_port: int) -> socket.socket:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from minibroker import Broker
+from minibroker.common.directory_options import DirectoryOptions
 from minibroker.errors import LogLocked
 from minibroker.model.profile import get_profile
 
@@ -32,25 +33,17 @@ directories: NamedBrokers[Broker] = NamedBrokers()
 def _acquire(address: Address) -> tuple[Broker, Release]:
     """Return the broker for the address's data directory, and a function that releases it.
 
-    The directory is created if it is missing. If its broker is already open, `compress` enables
-    compression, `fsync` and the disk limits apply if they are stricter than the broker's, and
-    `max_message_size` applies if it is higher.
+    The directory is created if it is missing. If its broker is already open, the options are
+    applied to that broker.
 
     Raises:
         OperationalError: The directory is open in another process (which the message names), is
             corrupt, was written by a newer version, or cannot be read or written.
         ValueError: An option is invalid.
     """
-    directory, options = directory_of(address), address.options
-    fsync = options.get("fsync", "always")
-    opened = partial(
-        Broker,
-        profile=OUTBOX_PROFILE if options.get("is_outbox") else get_profile(),
-        data=directory,
-        fsync=fsync,
-        compress=options.get("compress"),
-        disk_limit=options.get("disk_limit"),  # which determines the size of the disk reserve
-    )
+    directory, options = directory_of(address), DirectoryOptions.for_application(address.options)
+    profile = OUTBOX_PROFILE if address.options.get("is_outbox") else get_profile()
+    opened = partial(Broker._open_directory, directory, options, profile)
     with operational_errors():
         try:
             broker, release = directories.acquire(directory, opened)
@@ -60,12 +53,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
             hint = "connect to the open broker with Connection(broker)"
             raise exceptions.OperationalError(f"{error}: {hint}") from error
     try:
-        broker.require_fsync(fsync)
-        broker._require_compression(options.get("compress"))
-        broker.require_disk_limits(
-            *map(options.get, ("disk_limit", "disk_free_limit", "drop_oldest"))
-        )
-        broker._require_message_size(options.get("max_message_size"))
+        broker._require_options(options)
     except BaseException:
         release()
         raise

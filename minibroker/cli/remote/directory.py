@@ -7,8 +7,9 @@ from pathlib import Path
 
 from minibroker_client.settings.paths import parse_file_url
 
-from ...shared import connect, files
-from ...shared.handshake import LIMITS
+from ...common.directory_options import DirectoryOptions
+from ...shared import files
+from ...shared.connecting import connect_with
 from ...storage.segments.lock import LOCK_FILE
 from ...storage.segments.segment import is_segment
 
@@ -25,7 +26,8 @@ class DataDirectory:
         self.path, query = parse_file_url(url)
         if not self.path:
             raise ValueError("a file: URL requires a directory, as in file:///var/lib/app/queue")
-        self._options = dict(query)
+        # The application's own URL may be given, and its clients may join a broker started here.
+        self._options = DirectoryOptions.from_mapping(dict(query))
         self._initialize = initialize
 
     def connect(self, timeout: float | None) -> HTTPConnection:
@@ -38,11 +40,8 @@ class DataDirectory:
             ValueError: An option in the URL is invalid.
         """
         self._ensure_exists()
-        # The application's own URL may be given, and its clients may join a broker started here.
-        names = "compress", "fsync", *LIMITS
-        storage = {name: self._options.get(name) for name in names}
         connection = HTTPConnection("localhost")
-        connection.sock = connect(self.path, "http", timeout=timeout, **storage)
+        connection.sock = connect_with(self.path, "http", self._options, timeout)
         return connection
 
     def _ensure_exists(self) -> None:

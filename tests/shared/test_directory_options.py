@@ -1,0 +1,158 @@
+"""Every field of `DirectoryOptions` takes effect on every path from a URL to a broker."""
+
+import asyncio
+from contextlib import ExitStack, contextmanager
+from importlib import import_module
+from subprocess import PIPE
+from urllib.parse import urlencode
+from warnings import catch_warnings
+
+import pytest
+
+from minibroker import Broker, Properties, shared
+from minibroker.cli import main
+from minibroker.common.advice import UsageWarning
+from minibroker.common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
+from minibroker.shared import connecting
+from minibroker_client import Connection, aio
+from minibroker_client.transport import file
+
+from ..support.releases import archive_of
+from ..support.waiting import TIMEOUT
+from .processes import start
+
+
+def writer(broker):
+    return broker._durability._writer
+
+
+def stores_compressed(broker):
+    with broker.connect() as connection:
+        channel, before = connection.channel(), writer(broker).log.end
+        channel.declare_queue("q", durable=True)
+        channel.publish("", "q", bytes(100_000), Properties(delivery_mode=2))
+    broker.sync()
+    return writer(broker).log.end - before < 10_000
+
+
+EFFECTS = {
+    "fsync": ("interval:250ms", lambda broker: writer(broker).policy.interval == 0.25),
+    "compress": ("lz4", stores_compressed),
+    "disk_limit": ("50MB", lambda broker: writer(broker).space.limits.size == 50_000_000),
+    "disk_free_limit": ("1kB", lambda broker: broker.disk_free_limit == 1000),
+    "drop_oldest": ("a,b", lambda broker: writer(broker).space.limits.drop_oldest == {"a", "b"}),
+    "max_message_size": ("64MiB", lambda broker: broker.profile.max_message_size == 64 << 20),
+}
+"""A value for each option, and a function that returns whether a broker has applied it."""
+VALUES = {name: value for name, (value, _) in EFFECTS.items()}
+
+
+def applied(broker):
+    return {name for name in DIRECTORY_OPTIONS if EFFECTS[name][1](broker)}
+
+
+@contextmanager
+def blocking(url, options):
+    with Connection(url, transport_options=options).connect():
+        yield
+
+
+@contextmanager
+def with_asyncio(url, options):
+    async def connect():
+        return await aio.connect(url, transport_options=options)
+
+    with asyncio.Runner() as runner:
+        connection = runner.run(connect())
+        yield
+        runner.run(connection.close())
+
+
+@contextmanager
+def kombu(url, options):
+    with import_module("kombu").Connection(f"minibroker+{url}", transport_options=options) as each:
+        each.connect()
+        yield
+
+
+@contextmanager
+def command(url, _):
+    assert main(["queues", "--url", url]) == 0
+    yield
+
+
+@pytest.fixture
+def opened(directory, monkeypatch):
+    """Yield a list of the shared brokers. A launch opens its broker in this process."""
+    brokers = []
+
+    class LaunchHere:
+        def __init__(self, path, options):
+            brokers.append(stack.enter_context(Broker._open_directory(path, options)))
+            brokers[0].share()
+
+    Broker(data=directory).close()
+    monkeypatch.setattr(connecting, "Launch", LaunchHere)
+    monkeypatch.setattr(connecting, "_has_ended", lambda *_: True)
+    with ExitStack() as stack:
+        yield brokers
+
+
+PATHS = [
+    pytest.param(client, is_shared, in_url, id=f"{client.__name__}-{mode}-{place}")
+    for client in (blocking, with_asyncio, kombu, command)
+    for mode, is_shared in (("exclusive", False), ("shared", True))
+    for place, in_url in (("url", True), ("transport_options", False))
+    if (is_shared or client in {blocking, with_asyncio}) and (in_url or client is not command)
+]
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["closed", "running"])
+@pytest.mark.parametrize(("client", "is_shared", "in_url"), PATHS)
+def test_every_option_takes_effect(directory, opened, client, is_shared, in_url, is_running):
+    def broker():
+        return opened[0] if is_shared else file.directories._shared[str(directory)].broker
+
+    url = f"{directory.as_uri()}?shared={is_shared}"
+    with ExitStack() as stack:
+        if is_running:
+            stack.enter_context(blocking(url, {"fsync": "never"}))
+            assert applied(broker()) == set()
+        stack.enter_context(
+            client(f"{url}&{urlencode(VALUES)}", {}) if in_url else client(url, VALUES)
+        )
+        assert applied(broker()) == set(DIRECTORY_OPTIONS)
+
+
+def test_the_keywords_of_connect_take_effect(directory, opened):
+    shared.connect(directory, **VALUES | {"drop_oldest": {"a", "b"}}).close()
+    assert applied(opened[0]) == set(DIRECTORY_OPTIONS)
+
+
+@pytest.mark.integration
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(
+    ("release", "supported"),
+    [
+        ("0.2.0", "fsync"),
+        ("0.3.0", "fsync compress disk_limit disk_free_limit"),
+        ("0.4.0", "fsync compress disk_limit disk_free_limit drop_oldest max_message_size"),
+    ],
+)
+def test_an_older_broker_causes_a_warning_for_each_option_it_lacks(
+    directory, tmp_path, release, supported
+):
+    archive_of(release, "minibroker", "client").extractall(tmp_path)
+    code = (
+        "import sys; sys.path[:0] = sys.argv[2:]; from minibroker import Broker\n"
+        "with Broker(data=sys.argv[1]) as broker:\n"
+        "    broker.share(); print(flush=True); sys.stdin.read()"
+    )
+    with start(code, directory, tmp_path, stdin=PIPE) as process:
+        process.stdout.readline()
+        with catch_warnings(record=True, action="always", category=UsageWarning) as caught:
+            connecting.connect_with(
+                directory, "broker", DirectoryOptions(**VALUES), TIMEOUT
+            ).close()
+    warned = {str(each.message).split()[0] for each in caught}
+    assert warned == DIRECTORY_OPTIONS.keys() - supported.split()
