@@ -16,10 +16,11 @@ from __future__ import annotations
 
 import builtins
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from types import ModuleType, TracebackType
-from typing import Any, NoReturn
+from typing import Any, Literal, NamedTuple, NoReturn
 
 from minibroker.common import advice
 from minibroker.wire.amqp import spec
@@ -81,10 +82,12 @@ __all__ = [
     "RemoteError",
     "ResourceError",
     "ResourceLocked",
+    "SendManyError",
     "SerializationError",
     "SerializerNotInstalled",
     "SyntaxInvalid",
     "TimeLimitExceeded",
+    "UnconfirmedJob",
     "UnexpectedFrame",
     "VersionMismatch",
     "WorkerCrashed",
@@ -281,6 +284,47 @@ class MessageNacked(MiniBrokerClientError):
         _inherit_from_py_amqp()
         super().__init__(text)
         self.delivery_tag = delivery_tag
+
+
+class UnconfirmedJob(NamedTuple):
+    """A job that `send_many` has read from its iterable, but that the broker has not confirmed."""
+
+    position: int
+    """The job's index in the iterable."""
+    message_id: str | None
+    """The message ID, or `None` if the call failed before the job had one."""
+    body: Any
+    """The item that the iterable has produced."""
+    state: Literal["unsent", "rejected", "unknown"]
+    """`"unsent"` if the job was never published, `"rejected"` if the broker has nacked or returned
+    it, and `"unknown"` if it may or may not have arrived. A job that was nacked because of a
+    storage failure can still be delivered.
+    """
+
+
+class SendManyError(BatchPublishError):
+    """`send_many` has stopped before all of its jobs were confirmed.
+
+    Each item that was read from the iterable is either in `confirmed` or in `unconfirmed`.
+    `__cause__` is the original error, or an `ExceptionGroup` if reading and sending both failed.
+
+    Args:
+        text: The error message.
+        confirmed: The IDs of the confirmed jobs.
+        unconfirmed: The other jobs.
+    """
+
+    def __init__(
+        self,
+        text: str = "",
+        confirmed: Iterable[str] = (),
+        unconfirmed: Iterable[UnconfirmedJob] = (),
+    ) -> None:
+        super().__init__(text)
+        self.confirmed = list(confirmed)
+        """The IDs of the jobs that the broker has confirmed, in order."""
+        self.unconfirmed = list(unconfirmed)
+        """The other jobs that were read, in order. Send them again before the unread items."""
 
 
 class DoNotRetry(MiniBrokerClientError):

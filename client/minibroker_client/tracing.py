@@ -10,7 +10,7 @@ Spans follow OpenTelemetry's semantic conventions for messaging and for RabbitMQ
 from __future__ import annotations
 
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import wraps
 from inspect import isawaitable, signature
@@ -23,6 +23,7 @@ from .aio.async_channel import Channel as AsyncChannel
 from .aio.async_producer import Producer as AsyncProducer
 from .aio.async_queue import QueueIterator
 from .aio.backlog import ConsumerCallback
+from .aio.batches import BatchPublisher, TrackedMessage
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer
@@ -127,11 +128,18 @@ def _publishing(method: Method, *args: Any, **options: Any) -> Iterator[Any]:
     key = producer.routing_key if key is None else key
     attributes = _attributes("send", getattr(exchange, "name", exchange), key)
     attributes |= _ids(arguments.get("message_id"), arguments.get("correlation_id"))
+    with _publish_span(attributes, arguments.get("headers")) as arguments["headers"]:
+        yield given
+
+
+@contextmanager
+def _publish_span(attributes: dict[str, Any], headers: Any) -> Iterator[dict[str, Any]]:
+    """Open a `publish` span and yield a copy of the headers with its trace context."""
     name = f"publish {attributes['messaging.destination.name']}"
     with _tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=attributes):
-        arguments["headers"] = headers = dict(arguments.get("headers") or {})
+        headers = dict(headers or {})
         propagate.inject(headers)
-        yield given
+        yield headers
 
 
 def _publish(method: Method) -> Method:
@@ -146,6 +154,19 @@ def _publish_async(method: Method) -> Method:
     async def publish(*args: Any, **options: Any) -> None:
         with _publishing(method, *args, **options) as given:
             await method(*given.args, **given.kwargs)
+
+    return publish
+
+
+def _publish_batch(method: Method) -> Method:
+    async def publish(publisher: BatchPublisher, messages: Sequence[TrackedMessage]) -> None:
+        attributes = _attributes("send", publisher.exchange, publisher.routing_key)
+        if len(messages) == 1:
+            attributes |= _ids(messages[0].properties["message_id"], None)
+        else:
+            attributes["messaging.batch.message_count"] = len(messages)
+        with _publish_span(attributes, publisher.headers) as publisher.headers:
+            await method(publisher, messages)
 
     return publish
 
@@ -246,6 +267,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (Channel, "get", _get),
     (SimpleBase, "get", _get),
     (AsyncProducer, "publish", _publish_async),
+    (BatchPublisher, "publish", _publish_batch),
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),

@@ -168,6 +168,17 @@ def test_uninstrument_restores_the_client() -> None:
     assert Producer.publish is before
 
 
+def test_sent_jobs_carry_the_callers_trace(spans: Spans) -> None:
+    with Connection("memory://traced") as connection, RpcClient("memory://traced") as rpc:
+        with spans.tracer.start_as_current_span("web") as span:
+            rpc.send("sent", 0)
+            rpc.send_many("sent", [1, 2])
+        for _ in range(3):
+            message = connection.default_channel.get("sent", no_ack=True)
+            assert message is not None
+            assert f"{span.get_span_context().trace_id:032x}" in message.headers["traceparent"]
+
+
 def test_a_workers_handler_continues_the_callers_trace(spans: Spans) -> None:
     worker = Worker("memory://traced")
     worker.handler("jobs")(lambda _: str(trace.get_current_span().get_span_context().trace_id))

@@ -451,12 +451,17 @@ def test_output_that_can_never_fit_is_rejected_without_waiting(full):
             put_result(full.url, job.body * 40)
 
 
-@pytest.mark.parametrize(("concurrency", "parts"), [(1, 2), (3, 4)])
-def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, parts):
+@pytest.mark.parametrize(
+    ("concurrency", "parts", "in_bulk"), [(1, 2, False), (3, 4, False), (3, 4, True)]
+)
+def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, parts, in_bulk):
     worker, client, finished = Worker(full.url, concurrency=concurrency), RpcClient(full.url), []
 
     @worker.handler("jobs")
     def split(body):
+        if in_bulk:
+            client.send_many("parts", [body] * parts)
+            return
         for _ in range(parts):  # four of them exceed the space for jobs
             client.send("parts", body)
 

@@ -21,6 +21,7 @@ from ..support.loop_thread import LoopEndedError, LoopThread
 from . import signals
 from .options import CallOptions, ConnectionOptions, check_names
 from .rpc import client as rpc
+from .rpc.bulk import BulkSend
 from .rpc.calls import closed_error
 from .rpc.waiting_jobs import DelayedJob
 from .sessions import Url
@@ -254,12 +255,63 @@ class RpcClient:
             MessageNacked: The broker rejected the message, for example because the queue is full.
             ConnectionLost: The client was closed before the confirm arrived.
         """
-        return self._run(
-            lambda client: client.send(
-                queue, body, delay=delay, timeout=timeout, headers=headers, serializer=serializer,
-                priority=priority, message_id=message_id, compression=compression,
-            )
+        outgoing = rpc.prepare_send(
+            queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
+            compression=compression,
         )  # fmt: skip
+        message = outgoing.encode(body, message_id)
+        self._run(lambda client: client._send(outgoing, [message]))
+        return message.message_id
+
+    def send_many(  # noqa: PLR0913 -- the options are keyword-only
+        self,
+        queue: str | Queue,
+        bodies: Iterable[Any],
+        *,
+        delay: float | timedelta | None = None,
+        timeout: float | None = 30,
+        headers: Mapping[str, Any] | None = None,
+        serializer: str | None = None,
+        priority: int = 0,
+        message_id: Callable[[Any], str] | None = None,
+        compression: str | None = None,
+    ) -> list[str]:
+        """Send a persistent message for each body, in order, and return once all are confirmed.
+
+        The messages are sent in batches of up to 500 messages or 1 MiB, each of which shares one
+        sync. After a connection error, the unconfirmed messages are sent again with the same IDs.
+
+        Args:
+            queue: A `Queue` to declare, or a name, as for `send`.
+            bodies: The handler's arguments, read one batch at a time in the calling thread.
+            delay: The time before each message enters the queue, from when its batch is sent.
+            timeout: Maximum time to connect and to wait for the confirms of one batch, in seconds.
+                It does not include reading `bodies`. `None` waits indefinitely.
+            headers: Application headers for all messages.
+            serializer: The serializer name, as for `send`.
+            priority: The priority of all messages, from 0 to 255.
+            message_id: A function that returns a body's message ID, by which a handler can
+                recognize a repeated job. By default, the IDs are random.
+            compression: The codec for the bodies, such as `zlib` or `lz4`.
+
+        Returns:
+            The message IDs, in order.
+
+        Raises:
+            SendManyError: Reading, encoding or sending failed. The error lists the confirmed and
+                the unconfirmed messages, and its `__cause__` is the original error.
+            TypeError: `bodies` is a string, bytes or a mapping.
+        """
+        outgoing = rpc.prepare_send(
+            queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
+            compression=compression,
+        )  # fmt: skip
+        bulk, rest = BulkSend(outgoing, bodies, message_id), iter(bodies)
+        thread, client = self._started()  # once, so that `close` also ends the call between batches
+        with bulk:
+            while batch := bulk.read(rest):
+                _call(thread, client._send(outgoing, batch))
+        return bulk.confirmed
 
     def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
@@ -316,15 +368,15 @@ class RpcClient:
         return chain(fetch(), later_jobs())  # the call itself raises, and not the first `next`
 
     def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
+        thread, client = self._started()
+        return _call(thread, operation(client))
+
+    def _started(self) -> tuple[LoopThread, rpc.RpcClient]:
         # A lock could be inherited in the locked state. If threads race, one entry is stored and
         # the other loops end by garbage collection.
-        thread, client = self._by_process.get(os.getpid()) or self._by_process.setdefault(
+        return self._by_process.get(os.getpid()) or self._by_process.setdefault(
             os.getpid(), (LoopThread("minibroker-rpc"), self._new_client(url=self.url))
         )
-        try:
-            return thread.call(operation(client))
-        except LoopEndedError:
-            raise closed_error() from None
 
     def close(self) -> None:
         """Fail pending calls and sends, delete the reply queue and disconnect.
@@ -341,3 +393,10 @@ class RpcClient:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _call(thread: LoopThread, operation: Coroutine[Any, Any, T]) -> T:
+    try:
+        return thread.call(operation)
+    except LoopEndedError:
+        raise closed_error() from None

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from ..aio.async_channel import Channel
 from ..aio.async_connection import Connection
+from ..aio.batches import BatchPublisher, TrackedMessage
 from ..exceptions import AccessRefused
 from ..transport.base import Declared
 
@@ -53,3 +54,17 @@ class ChannelPool:
         options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
         async with self.channel() as channel:
             await channel.default_exchange.publish(body, queue, **options)
+
+    async def send_batch(
+        self,
+        routing_key: str,
+        messages: Sequence[TrackedMessage],
+        exchange: str = "",
+        headers: Mapping[str, Any] | None = None,
+        mandatory: bool = True,
+    ) -> None:
+        """Publish the unconfirmed messages in order, with additional headers, as `send` does."""
+        mandatory = mandatory and not self.connection._shell.has_implicit_queues
+        async with self.channel() as channel:
+            publisher = BatchPublisher(channel, exchange, routing_key, mandatory, headers)
+            await publisher.publish([each for each in messages if each.state != "confirmed"])

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from typing import TypeAlias, TypeVar
 
-from ..exceptions import DoNotRetry, SerializationError
+from ..exceptions import DoNotRetry, SendManyError, SerializationError
 
 E = TypeVar("E", bound=BaseException)
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
@@ -45,9 +45,10 @@ class ErrorRules:
             text = _encodable(str(error)[:MAX_TEXT_LENGTH])
         names = [each.__name__ for each in kind.__mro__[:-1] if isinstance(error, self.expected)]
         lags = [lag for each in error_chain(error) if (lag := _stop_lag_of(each)) is not None]
+        cause = error.__cause__ if isinstance(error, SendManyError) else error
         return Failure(
             kind.__module__, kind.__name__, text, "".join(traceback.format_exception(error)),
-            isinstance(error, DoNotRetry | SerializationError), names, max(lags, default=None),
+            isinstance(cause, DoNotRetry | SerializationError), names, max(lags, default=None),
             error,
         )  # fmt: skip
 

@@ -173,6 +173,20 @@ def test_every_message_is_answered_or_dead_lettered(target, pool):
 
 
 @pytest.mark.integration
+@pytest.mark.sample("redis", "shared")
+@pytest.mark.parametrize("kind", ["memory", "file", *SERVER_KINDS])
+def test_send_many_keeps_the_order(url):
+    with RpcClient(url) as client:
+        ids = client.send_many("jobs", range(60))
+        ids += client.send_many("jobs", range(60, 70), delay=0.01)
+    received = []
+    wait_until(lambda: received.extend(take_all(url, "jobs")) or len(received) >= len(ids))
+    found = [(each.payload, each.properties["message_id"]) for each in received]
+    # A backend does not order the delayed messages that are due at the same time.
+    assert found[:60] + sorted(found[60:]) == list(enumerate(ids))
+
+
+@pytest.mark.integration
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["memory", *SERVER_KINDS])
 def test_idle_worker_gets_the_calls(url):

@@ -102,12 +102,12 @@ class ThreadedChannel:
         publish = partial(self.raw.publish, exchange, routing_key, body, properties, mandatory)
         if timeout:
             return self._publish_within(timeout, publish)
-        return self._shell.call(publish, SEND)
+        return self._shell.send(publish)
 
     async def _publish_within(self, seconds: float, publish: Callable[[], int]) -> int:
         try:
             async with asyncio.timeout(seconds):
-                number = await self._shell.call(publish, SEND)
+                number = await self._shell.send(publish)
                 if self._shell.is_unsent(self.raw.confirms, number):
                     await self._shell.call(partial(self.raw.flush, "basic.publish"))
         except TimeoutError:
@@ -267,10 +267,10 @@ class ThreadedShell(Shell[ThreadedChannel]):
 
     # -- Calls
 
-    async def call(self, function: Callable[[], T], kind: str = CALL) -> T:
+    async def call(self, function: Callable[[], T]) -> T:
         """Run a function on the thread, after all earlier calls, and return its result."""
         self._ensure_open()
-        result = await self._queue.request(kind, function)
+        result = await self._queue.request(CALL, function)
         self._start_fetching()
         return result
 
@@ -278,6 +278,11 @@ class ThreadedShell(Shell[ThreadedChannel]):
         """Fetch a message on the thread, after all earlier calls."""
         self._ensure_open()
         return await self._queue.request(GET, partial(raw.get, queue, no_ack), queue)
+
+    def send(self, publish: Callable[[], int]) -> asyncio.Future[int]:
+        """Queue a publish at once, so that a caller can queue several before it awaits any."""
+        self._ensure_open()
+        return self._queue.request(SEND, publish)
 
     def send_nowait(self, function: Callable[[], None]) -> None:
         """Run an ack, nack or reject on the thread. If it fails, `dispatch` raises the error."""

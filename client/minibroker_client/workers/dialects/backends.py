@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from minibroker.wire.amqp.table import encode_table
 
 from ...exceptions import MessageNacked, MessageReturned, NotFound, NotSupported
+from ...support.sqs_arguments import DELAY_HEADER
 from ...transport.property_records import to_field_table
 from ..common import RETRY_INTERVAL
 from .declarations import ensure_queue
@@ -17,7 +18,7 @@ from .rabbitmq import Dialect, Step
 if TYPE_CHECKING:
     from ...aio.shells.threaded import ThreadedShell
     from ...transport.base import Declared
-    from ..outgoing import Outgoing
+    from ..outgoing import JobMessage, Outgoing
 
 NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
 """The backends that reject a message if another client has just deleted its queue."""
@@ -103,11 +104,13 @@ class BackendDialect(Dialect):
         if not (self._scheme in NACKING_BACKENDS or self._shell.has_implicit_queues):
             await self._pool.raise_if_missing(queue)
 
-    async def send_delayed(self, outgoing: Outgoing, declare: Step) -> None:
-        """Publish a message with the backend's own delay, which is in whole seconds."""
-        options = outgoing.options | {"delay_seconds": math.ceil(outgoing.delay / 1000)}
+    async def send_delayed(
+        self, outgoing: Outgoing, messages: list[JobMessage], declare: Step
+    ) -> None:
+        """Publish messages with the backend's own delay, which is in whole seconds."""
+        headers = {DELAY_HEADER: math.ceil(outgoing.delay / 1000)}
         try:
-            await self._pool.send(outgoing.queue, outgoing.body, **options)
+            await self._pool.send_batch(outgoing.queue, messages, headers=headers)
         except MessageNacked as error:
             error.add_note("A delay must be shorter than the retention period of the queue.")
             raise

@@ -22,7 +22,7 @@ from __future__ import annotations
 import math
 from datetime import timedelta
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from minibroker.common.worker_headers import DUE, MAX_JOB_DELAY, STAGES, START, TIMER
 
@@ -33,6 +33,7 @@ from .declarations import DELAY_QUEUE
 
 if TYPE_CHECKING:
     from ..channel_pool import ChannelPool
+    from ..outgoing import JobMessage, Outgoing
 
 MAX_DELAY = timedelta(milliseconds=MAX_JOB_DELAY)
 
@@ -68,32 +69,32 @@ class DelayStages:
         self._pool, self._queue, self._max_timer_delay = pool, queue, max_timer_delay
         self._declared: set[str] = set()
 
-    async def send(self, delay: int, body: Any, options: dict[str, Any]) -> None:
-        """Publish a message that reaches the work queue after `delay` milliseconds."""
+    async def send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
+        """Publish messages that reach the work queue after their delay."""
         if not self._max_timer_delay:
-            await self._send(delay, 0, body, options)
+            await self._send(outgoing, messages, 0)
             return
         try:
-            await self._send(delay, min(delay, self._max_timer_delay), body, options)
+            await self._send(outgoing, messages, min(outgoing.delay, self._max_timer_delay))
         except AccessRefused as error:  # the user's permissions may list only the stages
-            await self._send(delay, 0, body, options)
+            await self._send(outgoing, messages, 0)
             self._max_timer_delay = 0
             logger.warning("downtime can add to the delays for queue %r: %s", self._queue, error)
 
-    async def _send(self, delay: int, held: int, body: Any, options: dict[str, Any]) -> None:
-        """Publish a message that spends the first `held` milliseconds in the timer exchange."""
+    async def _send(self, outgoing: Outgoing, messages: list[JobMessage], held: int) -> None:
+        """Publish messages that spend the first `held` milliseconds in the timer exchange."""
         # A quorum queue expires only its next message, which depends on the priorities in it.
-        priority = options["priority"]
+        priority = outgoing.priority
         prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
-        if held:
-            # The exchange would return a mandatory message, because it routes it only later.
-            headers = {**(options["headers"] or {}), "x-delay": held}
-            options = {**options, "headers": headers, "mandatory": False}
-        route = [TIMER if held else START, *stages_of(delay - held), DUE]
+        headers = {"x-delay": held} if held else None
+        route = [TIMER if held else START, *stages_of(outgoing.delay - held), DUE]
         try:
             async with self._pool.channel() as channel:
                 await self._bind(channel, prefix, route)
-            await self._pool.send(".".join(route), body, exchange=f"{prefix}.{route[0]}", **options)
+            # The timer would return a mandatory message, because it routes it only later.
+            await self._pool.send_batch(
+                ".".join(route), messages, f"{prefix}.{route[0]}", headers, mandatory=not held
+            )
         except AccessRefused as error:
             error.add_note(
                 f"A delay requires the configure, write and read permissions for '{prefix}.*'."

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ...settings.parameters import Parameters
     from ...transport.base import Declared
     from ..channel_pool import ChannelPool
-    from ..outgoing import Outgoing
+    from ..outgoing import JobMessage, Outgoing
 
 Step: TypeAlias = Callable[[], Awaitable[None]]
 DEFAULT_DELIVERY_LIMIT = 20
@@ -194,15 +194,17 @@ class Dialect:
     async def _detect_deleted_queue(self, queue: str) -> None:
         """Do nothing, because a broker returns a mandatory message for a missing queue."""
 
-    async def send_delayed(self, outgoing: Outgoing, declare: Step) -> None:
-        """Publish a message that enters its queue after its delay."""
+    async def send_delayed(
+        self, outgoing: Outgoing, messages: list[JobMessage], declare: Step
+    ) -> None:
+        """Publish messages that enter their queue after their delay."""
         queue = outgoing.queue
         if (stages := self._stages.get(queue)) is not None:
             await self._pool.raise_if_missing(queue)  # the confirm covers only the first stage
         else:
             await declare()
             stages = self._stages[queue] = DelayStages(self._pool, queue, self._max_timer_delay())
-        await stages.send(outgoing.delay, outgoing.body, outgoing.options)
+        await stages.send(outgoing, messages)
 
     def _max_timer_delay(self) -> int:
         """Return the milliseconds for which a timer exchange can hold a job, or 0 without one."""

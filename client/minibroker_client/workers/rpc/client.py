@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Self, TypeVar, Unpack, overload
-from uuid import uuid4
 
 from minibroker.common.worker_headers import EXCEPTION_CLASSES, EXCEPTION_MESSAGE, EXCEPTION_TYPE
 
 from ...exceptions import RemoteError
+from ...message import copied
 from ...queue import Queue
 from ...transport.shared_brokers import UNREACHABLE_FROM_CHILD
 from ..bodies import decode
@@ -20,9 +20,10 @@ from ..dialects.delay_stages import parse_delay
 from ..models import model_of, to_plain
 from ..options import CallOptions, ConnectionOptions, check_names
 from ..outcomes import application_headers
-from ..outgoing import Outgoing
+from ..outgoing import JobMessage, Outgoing, compression_for
 from ..sessions import Sessions, Url
 from ..signals import running_workers
+from .bulk import BulkSend
 from .calls import Call, Calls
 from .requests import Requests
 from .sending import Sender
@@ -118,7 +119,10 @@ class RpcClient:
         """
         _check_timeout(timeout)
         model = model_of(result_type)
-        options = _publish_options(body, headers, serializer, compression, priority)
+        options = {
+            "headers": headers, "serializer": serializer, "priority": _checked_priority(priority),
+            "compression": compression_for(body, headers, compression),
+        }  # fmt: skip
         call = Call(queue, to_plain(body, serializer), options, timeout)
         state = self._state()
         if state.calls is None or state.calls.error is not None:
@@ -176,20 +180,73 @@ class RpcClient:
             MessageNacked: The broker rejected the message, for example because the queue is full.
             ConnectionLost: The client was closed before the confirm arrived.
         """
-        _check_timeout(timeout)
-        name, definition = _name_of(queue), queue if isinstance(queue, Queue) else None
-        options = _publish_options(
-            body, application_headers(headers), serializer, compression, priority
-        )
-        options["message_id"] = message_id = message_id or uuid4().hex
-        outgoing = Outgoing(
-            name, definition, to_plain(body, serializer), parse_delay(delay), options
-        )
+        outgoing = prepare_send(
+            queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
+            compression=compression,
+        )  # fmt: skip
+        message = outgoing.encode(body, message_id)
+        await self._sender().send(outgoing, [message])
+        return message.message_id
+
+    async def send_many(  # noqa: PLR0913 -- the options are keyword-only
+        self,
+        queue: str | Queue,
+        bodies: Iterable[Any] | AsyncIterable[Any],
+        *,
+        delay: float | timedelta | None = None,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+        headers: Mapping[str, Any] | None = None,
+        serializer: str | None = None,
+        priority: int = 0,
+        message_id: Callable[[Any], str] | None = None,
+        compression: str | None = None,
+    ) -> list[str]:
+        """Send a persistent message for each body, in order, and return once all are confirmed.
+
+        The messages are sent in batches of up to 500 messages or 1 MiB, each of which shares one
+        sync. After a connection error, the unconfirmed messages are sent again with the same IDs.
+
+        Args:
+            queue: A `Queue` to declare, or a name, as for `send`.
+            bodies: An iterable or async iterable of handler arguments, read one batch at a time.
+            delay: The time before each message enters the queue, from when its batch is sent.
+            timeout: Maximum time to connect and to wait for the confirms of one batch, in seconds.
+                It does not include reading `bodies`. `None` waits indefinitely.
+            headers: Application headers for all messages.
+            serializer: The serializer name, as for `send`.
+            priority: The priority of all messages, from 0 to 255.
+            message_id: A function that returns a body's message ID, by which a handler can
+                recognize a repeated job. By default, the IDs are random.
+            compression: The codec for the bodies, such as `zlib` or `lz4`.
+
+        Returns:
+            The message IDs, in order.
+
+        Raises:
+            SendManyError: Reading, encoding or sending failed. The error lists the confirmed and
+                the unconfirmed messages, and its `__cause__` is the original error.
+            TypeError: `bodies` is a string, bytes or a mapping.
+        """
+        outgoing = prepare_send(
+            queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
+            compression=compression,
+        )  # fmt: skip
+        bulk = BulkSend(outgoing, bodies, message_id)
+        rest = aiter(bodies) if isinstance(bodies, AsyncIterable) else iter(bodies)
+        sender = self._sender()  # once, so that `close` also ends the call between two batches
+        with bulk:
+            while batch := await bulk.read_async(rest):
+                await sender.send(outgoing, batch)
+        return bulk.confirmed
+
+    def _sender(self) -> Sender:
         state = self._state()
         if state.sender is None or state.sender.closed.is_set():
             state.sender = Sender(self._sessions())
-        await state.sender.send(outgoing, timeout)
-        return message_id
+        return state.sender
+
+    async def _send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
+        await self._sender().send(outgoing, messages)
 
     async def cancel(
         self,
@@ -306,21 +363,28 @@ def _rebuild(kind: type[Exception], text: str) -> Exception:
     return error
 
 
-def _publish_options(
-    body: Any,
+def prepare_send(  # noqa: PLR0913 -- the options of `send`
+    queue: str | Queue,
+    delay: float | timedelta | None,
+    timeout: float | None,
+    *,
     headers: Mapping[str, Any] | None,
     serializer: str | None,
-    compression: str | None,
     priority: int,
-) -> dict[str, Any]:
+    compression: str | None,
+) -> Outgoing:
+    """Validate the arguments that `send` and `send_many` share."""
+    _check_timeout(timeout)
+    return Outgoing(
+        _name_of(queue), queue if isinstance(queue, Queue) else None, parse_delay(delay), timeout,
+        copied(application_headers(headers)), serializer, compression, _checked_priority(priority),
+    )  # fmt: skip
+
+
+def _checked_priority(priority: int) -> int:
     if priority not in range(256):
         raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
-    if headers and not isinstance(body, bytes | bytearray | memoryview):
-        compression = compression or headers.get("compression")  # forwarded from another message
-    return {
-        "headers": headers, "serializer": serializer, "compression": compression,
-        "priority": int(priority),
-    }  # fmt: skip
+    return int(priority)
 
 
 def _name_of(queue: str | Queue) -> str:

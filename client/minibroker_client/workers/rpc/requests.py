@@ -29,6 +29,8 @@ class Requests:
         self, attempt: Callable[[Session], Awaitable[T]], seconds: float | None, failure: str
     ) -> T:
         """Run an operation for at most `seconds`. `failure` begins the text of the timeout."""
+        if self.closed.is_set():
+            raise closed_error()
         reason = self.timeout_reason
         results: list[T] = []
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from ...queue import Queue
 from ..dialects.declarations import declare_work_queue
-from ..outgoing import Outgoing
+from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session, Sessions, memory_broker_name
 from .requests import Requests
 
@@ -20,18 +20,34 @@ class Sender(Requests):
         super().__init__(sessions)
         self._declared: dict[str, tuple[Session, Queue | None]] = {}
         """The latest declaration of each queue."""
+        self._last_reached: tuple[Session, str] | None = None
+        """The queue that has most recently confirmed a message."""
 
-    async def send(self, outgoing: Outgoing, seconds: float | None) -> None:
-        """Publish a message, again after each connection error, for at most `seconds`."""
-        failure = f"the message for queue {outgoing.queue!r} was not confirmed"
-        await self.perform(partial(self._attempt, outgoing), seconds, failure)
+    async def send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
+        """Publish messages in order, and the unconfirmed ones again after a connection error."""
+        subject = "the message" if len(messages) == 1 else "a batch of messages"
+        failure = f"{subject} for queue {outgoing.queue!r} was not confirmed"
+        await self.perform(partial(self._attempt, outgoing, messages), outgoing.timeout, failure)
 
-    async def _attempt(self, outgoing: Outgoing, session: Session) -> None:
+    async def _attempt(
+        self, outgoing: Outgoing, messages: list[JobMessage], session: Session
+    ) -> None:
         queue, url = outgoing.queue, session.connection._urls[0]
         if (name := memory_broker_name(url)) is not None:
             from ...transport.memory import keep_until_consumed  # noqa: PLC0415 -- loads the broker
 
             keep_until_consumed(name, url.virtual_host, queue, f"{queue}.delay.")
+        if len(messages) > 1 and self._last_reached != (session, queue):
+            # If a worker created the queue during a batch, returned messages would be overtaken.
+            first = next((each for each in messages if each.state != "confirmed"), messages[0])
+            await self._publish(outgoing, [first], session)
+        await self._publish(outgoing, messages, session)
+        self._last_reached = session, queue
+
+    async def _publish(
+        self, outgoing: Outgoing, messages: list[JobMessage], session: Session
+    ) -> None:
+        queue = outgoing.queue
 
         async def declare() -> None:
             await declare_work_queue(session.pool, queue, outgoing.definition)
@@ -39,9 +55,9 @@ class Sender(Requests):
 
         async def publish() -> None:
             if outgoing.delay:
-                await session.dialect.send_delayed(outgoing, declare)
+                await session.dialect.send_delayed(outgoing, messages, declare)
             else:
-                await session.send(queue, outgoing.body, **outgoing.options)
+                await session.pool.send_batch(queue, messages)
 
         declared_on, definition = self._declared.get(queue, (None, None))
         is_current = declared_on is session and definition is outgoing.definition

@@ -1,0 +1,133 @@
+"""Publishes several messages in order on one channel, and records the outcome of each."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from ..exceptions import PublisherBlocked
+from ..lifecycle.publishes import MandatoryPublishes, nack_error
+from ..lifecycle.steps import MaybeAwaitable
+from ..message import returned_error
+from .async_channel import ERRORS, Channel
+
+
+@dataclass(slots=True, eq=False)
+class TrackedMessage:
+    """An encoded message, and its outcome over all attempts to publish it."""
+
+    body: bytes
+    properties: dict[str, Any]
+    state: Literal["unsent", "unknown", "rejected", "confirmed"] = field(
+        default="unsent", init=False
+    )
+
+
+@dataclass(slots=True, eq=False)
+class _Attempt:
+    message: TrackedMessage
+    was_unknown: bool
+    """Whether an earlier attempt may have delivered the message."""
+    expected: MandatoryPublishes | None
+    number: MaybeAwaitable[int] | None = None
+
+
+class BatchPublisher:
+    """A publisher to one destination, on a confirm channel that no other task uses.
+
+    `headers` are added to each message's own. The channel's connection must not use `recover`.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        exchange: str,
+        routing_key: str,
+        mandatory: bool,
+        headers: Mapping[str, Any] | None,
+    ) -> None:
+        self.exchange, self.routing_key, self.headers = exchange, routing_key, headers
+        self._channel, self._mandatory = channel, mandatory
+        self._publishes = channel._lifecycle.publishes
+
+    async def publish(self, messages: Sequence[TrackedMessage]) -> None:
+        """Publish the unconfirmed messages and wait for their confirms, even while blocked.
+
+        Raises the first error, after recording all the outcomes that the broker still reports.
+        """
+        channel = self._channel
+        while messages := [each for each in messages if each.state != "confirmed"]:
+            await channel._shell.ready(None, True)
+            try:
+                await self._publish_until_blocked(messages)
+            except PublisherBlocked as blocked:
+                await channel._wait_to_repeat(blocked, None, None)
+            except ERRORS as error:
+                channel._on_error(channel._transport, error)
+                raise
+
+    async def _publish_until_blocked(self, messages: Sequence[TrackedMessage]) -> None:
+        attempts: list[_Attempt] = []
+        try:
+            try:
+                for message in messages:
+                    self._start(message, attempts)
+                for attempt in attempts:
+                    if isinstance(attempt.number, asyncio.Future):
+                        attempt.number = await attempt.number
+            except PublisherBlocked:
+                await self._collect_confirms(attempts)
+                raise
+            except Exception:
+                with suppress(Exception):  # a channel that the error has closed adds no information
+                    await self._collect_confirms(attempts)
+                raise
+            await self._collect_confirms(attempts)
+        finally:
+            for attempt in attempts:
+                if isinstance(attempt.number, asyncio.Future):
+                    attempt.number.cancel()
+                if attempt.expected is not None:
+                    self._publishes.finish(attempt.expected, confirmed=False)
+
+    def _start(self, message: TrackedMessage, attempts: list[_Attempt]) -> None:
+        raw, properties = self._channel._transport, message.properties
+        if self.headers:
+            properties = properties | {"headers": {**(properties["headers"] or {}), **self.headers}}
+        content = self.exchange, self.routing_key, message.body, raw.properties(properties)
+        expected = self._publishes.expect_return(*content) if self._mandatory else None
+        before, message.state = message.state, "unknown"
+        attempts.append(attempt := _Attempt(message, before == "unknown", expected))
+        try:
+            attempt.number = raw.publish(*content, self._mandatory, 0)
+        except PublisherBlocked:
+            message.state = before
+            raise
+
+    async def _collect_confirms(self, attempts: list[_Attempt]) -> None:
+        shell, raw = self._channel._shell, self._channel._transport
+        first_error: Exception | None = None
+        for attempt in attempts:
+            if not isinstance(attempt.number, int):
+                break
+            acked = await shell.confirmed(raw, attempt.number)
+            error = self._record(attempt, attempt.number, acked)
+            first_error = first_error or error
+        if first_error is not None:
+            raise first_error
+
+    def _record(self, attempt: _Attempt, number: int, acked: bool) -> Exception | None:
+        expected, attempt.expected = attempt.expected, None
+        returned = None if expected is None else self._publishes.finish(expected)
+        if acked and returned is None:
+            attempt.message.state = "confirmed"
+            return None
+        if not attempt.was_unknown:
+            attempt.message.state = "rejected"
+        if returned is not None:
+            return returned_error(returned)
+        reason = self._publishes.reason_for(number)
+        return nack_error(self.exchange, self.routing_key, number, reason)
