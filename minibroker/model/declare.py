@@ -25,6 +25,7 @@ from .direct_reply import is_reply_address
 from .exchanges import Binding, Exchange, ExchangeDeclaration, check_type
 from .exchanges.direct import default_exchange_error
 from .exchanges.exchange import parse_alternate_exchange
+from .exchanges.job_timer import purge_timer
 from .limits import check_exchange_limits, check_queue_limits
 from .profile import with_profile_hint
 from .queues import BaseQueue
@@ -274,7 +275,7 @@ class Declarations:
         connection.access.check("read", "queue", name)
         queue = self.queue(name, connection)
         check_purge(queue)
-        return queue.purge()
+        return purge_timer(queue) + queue.purge()
 
     # -- Bindings
 

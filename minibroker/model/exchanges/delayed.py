@@ -132,12 +132,21 @@ class DelayedExchange(Exchange):
 
     def delete(self) -> None:
         """Discard all held messages, because the exchange is being deleted."""
+        self._discard_all(cancelled=False)
+
+    def purge(self) -> int:
+        """Cancel all held messages, and return their number."""
+        count = self.held
+        self._discard_all(cancelled=True)
+        return count
+
+    def _discard_all(self, cancelled: bool) -> None:
         held, pages = self.schedule.clear()
         for _, arrival, message in held:
             if self.store is not None:
                 self.store.on_released(message, arrival)
             if self.vhost.observer is not None:
-                self.vhost.observer.on_delay_drop(self.name, message)
+                self.vhost.observer.on_delay_drop(self.name, message, cancelled)
         for page in pages:
             assert self.store is not None
             self.store.on_page_discarded(page)

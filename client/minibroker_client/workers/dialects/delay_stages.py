@@ -14,7 +14,9 @@ into the last stage, where it does not add to the delay.
 
 If MiniBroker has a data directory, the route starts at the delayed message exchange
 `orders.delay.timer` instead. It stores the due time, so the delay also elapses during downtime.
-With an older broker, stages cover the part of a delay that exceeds that exchange's maximum.
+With an older broker, stages cover the part of a delay that exceeds that exchange's maximum. An
+empty queue has the exchange's name, and purging it cancels the exchange's jobs. Purging all of
+`orders.delay.*` therefore has the same effect on either route.
 """
 
 from __future__ import annotations
@@ -118,8 +120,7 @@ class DelayStages:
             await channel.declare_exchange(
                 name, "x-delayed-message", durable=True, arguments=routing
             )
-            return
-        if stage == DUE:
+        if stage in {TIMER, DUE}:
             target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self._queue}
         else:
             target = {"x-dead-letter-exchange": name}
