@@ -20,6 +20,7 @@ from .routes import (
     health,
     history,
     inactive_settings,
+    jobs,
     messages,
     nodes,
     overview,
@@ -31,7 +32,7 @@ from .routes import (
 )
 
 MODULES = (
-    overview, health, vhosts, queues, exchanges, messages, history, connections, users,
+    overview, health, vhosts, queues, exchanges, messages, jobs, history, connections, users,
     policies, parameters, inactive_settings, nodes, cluster, definitions, client_errors,
 )  # fmt: skip
 RESOURCES: tuple[Resource, ...] = tuple(each for module in MODULES for each in module.RESOURCES)

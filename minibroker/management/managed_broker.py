@@ -18,7 +18,7 @@ from ..model.connection import Connection
 from ..model.contents import Moved, Peek, PeekedMessage
 from ..model.policy import ApplyTo, Policy
 from ..model.users import User, Users
-from ..server.served_broker import ServedBroker, WaitingJobs
+from ..server.served_broker import JobOperations, ServedBroker
 from ..wire.fields import FieldValue
 
 
@@ -140,7 +140,7 @@ class VHostAdministration(Protocol):
         ...
 
 
-class QueueContents(WaitingJobs, Protocol):
+class QueueContents(JobOperations, Protocol):
     """A broker's operations on queued messages."""
 
     def peek(  # noqa: PLR0913 -- selects the page and its messages

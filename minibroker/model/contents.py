@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, TypeAlias
 
+from ..common.job_requests import JobState
 from ..wire.properties import Properties
 from .origin import Origin
 
@@ -18,9 +19,10 @@ class PeekedMessage:
 
     number: int
     """The number that identifies the message within its queue. In a stream, this is the offset."""
-    state: Literal["ready", "unacked", "delayed", "held"]
+    state: Literal["ready", "unacked", "delayed", "held", "running", "retrying", "failed"]
     """The message's state. `delayed` means that it awaits a retry or is a delayed job, `held` that
-    an exchange delays it or that it is a dead letter that its queue cannot forward yet.
+    an exchange delays it or that it is a dead letter that its queue cannot forward yet. The last
+    three occur only in lists of jobs.
     """
     exchange: str
     routing_key: str
@@ -49,7 +51,7 @@ class PeekedMessage:
     extra_keys: tuple[str, ...] = ()
     """The additional routing keys from the CC and BCC headers."""
     due_at: int | None = None
-    """The due time of a delayed job, in milliseconds since the epoch on the broker's wall clock."""
+    """The due time of a waiting job, in milliseconds since the epoch on the broker's wall clock."""
 
 
 @dataclass(slots=True)
@@ -61,6 +63,10 @@ class Peek:
     """The value to pass as `after` for the next page, or `None` if this is the last page."""
     scanned: int = 0
     """The number of messages that were examined for this page."""
+
+
+JobResult: TypeAlias = Peek | dict[JobState, int] | int
+"""A page of jobs, the counts by state, or the number of jobs that a request has changed."""
 
 
 @dataclass(slots=True)

@@ -1,21 +1,34 @@
-"""The exchanges and queues in which a work queue's jobs wait, and the broker's job features.
+"""The parts of a job queue: the exchanges and queues that hold a work queue's jobs in each state.
 
-The client declares them when it sends a job with a delay, or retries one. Their names are in
-`common.worker_headers`. Callers must hold the broker lock.
+The client declares them when it sends a job with a delay, or handles a failed one. Their names are
+in `common.worker_headers`. Callers must hold the broker lock.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
+from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..common.worker_headers import DUE, JOB_QOS, JOB_REQUESTS, JOB_TIMERS, STAGES, TIMER
+from ..common.job_requests import JobState
+from ..common.worker_headers import (
+    DEAD_SUFFIX,
+    DUE,
+    JOB_QOS,
+    JOB_REQUESTS,
+    JOB_STATES,
+    JOB_TIMERS,
+    STAGES,
+    TIMER,
+)
 from .exchanges import DelayedExchange
-from .queues import BaseQueue
+from .queues import BaseQueue, Entry, Queue, QuorumQueue
 
 if TYPE_CHECKING:
+    from ..common.job_requests import JobRequest
+    from .access import Access
     from .broker_model import BrokerModel
     from .vhost import VHost
 
@@ -39,10 +52,79 @@ class WaitingPlace(NamedTuple):
         return inf if self.stage is None else STAGE_ORDER[self.stage]
 
 
+@dataclass(slots=True)
+class JobQueue:
+    """The parts of one job queue that exist now."""
+
+    vhost: VHost
+    name: str
+    places: list[WaitingPlace]
+    """The timers, stages and retry queues, in the order in which jobs pass through them."""
+    work: BaseQueue | None
+    dead: Queue | None
+
+    @classmethod
+    def find(cls, vhost: VHost, name: str) -> JobQueue:
+        """Find the parts of a work queue, which need not exist."""
+        prefix = f"{name}."
+        names = {each for each in (*vhost.exchanges, *vhost.queues) if each.startswith(prefix)}
+        found = (waiting_place(vhost, each) for each in sorted(names))
+        places = [each for each in found if each is not None and each.work_queue == name]
+        places.sort(key=lambda place: place.order)
+        dead = vhost.queues.get(name + DEAD_SUFFIX)
+        work = vhost.queues.get(name)
+        return cls(vhost, name, places, work, dead if isinstance(dead, Queue) else None)
+
+    @property
+    def has_own_parts(self) -> bool:
+        """Whether a worker or a delayed send has declared anything besides the work queue."""
+        return bool(self.places) or self.dead is not None
+
+    @property
+    def delays(self) -> list[WaitingPlace]:
+        """The timers and stages."""
+        return [place for place in self.places if place.stage is not None]
+
+    @property
+    def retry_queues(self) -> list[BaseQueue]:
+        """The queues in which a worker's retries wait."""
+        return [self.vhost.queues[each.holder.name] for each in self.places if each.stage is None]
+
+    @property
+    def delayed_retries(self) -> list[Entry]:
+        """The requeued jobs that a quorum work queue itself delays."""
+        return list(self.work.delayed) if isinstance(self.work, QuorumQueue) else []
+
+    def counts(self) -> dict[JobState, int]:
+        """Count the jobs in each state, without reading any message."""
+        work, postponed = self.work, _count_postponed(self.vhost)
+        return {
+            "delayed": sum(_count_in(place.holder, postponed) for place in self.delays),
+            "ready": 0 if work is None else work.message_count,
+            "running": 0 if work is None else work.unacked,
+            "retrying": len(self.delayed_retries)
+            + sum(_count_in(each, postponed) for each in self.retry_queues),
+            "failed": 0 if self.dead is None else self.dead.message_count,
+        }
+
+
+def check_access(access: Access, request: JobRequest) -> None:
+    """Raise `AccessRefused` unless the user has the permissions for a request.
+
+    The work queue's permission covers its timers, stages and retry queues. Failed jobs require the
+    same permissions as peeking at, purging or requeueing their queue.
+    """
+    access.check("read", "queue", request.queue)
+    if "failed" in request.states:
+        access.check("read", "queue", request.queue + DEAD_SUFFIX)
+    if request.operation == "retry":
+        access.check("write", "exchange", "")
+
+
 def job_features(broker: BrokerModel) -> str:
     """Return the features that a broker announces to the senders of jobs, separated by spaces."""
     has_timers = broker.journal is not None and not broker.stands_in_for_rabbitmq
-    return f"{JOB_REQUESTS} {JOB_TIMERS}" if has_timers else JOB_REQUESTS
+    return f"{JOB_REQUESTS} {JOB_STATES}" + (f" {JOB_TIMERS}" if has_timers else "")
 
 
 def native_job_features(broker: BrokerModel) -> str:
@@ -73,13 +155,19 @@ def waiting_place(vhost: VHost, name: str) -> WaitingPlace | None:
 def count_delayed_jobs(vhost: VHost) -> Counter[str]:
     """Count the delayed jobs of each work queue, without reading any message."""
     counts: Counter[str] = Counter()
+    postponed = _count_postponed(vhost)
     for name in {name for name in (*vhost.exchanges, *vhost.queues) if ".delay." in name}:
-        if (place := waiting_place(vhost, name)) is None or place.stage is None:
-            continue
-        holder = place.holder
-        counts[place.work_queue] += (
-            holder.held
-            if isinstance(holder, DelayedExchange)
-            else holder.message_count + holder.held_count
-        )
+        if (place := waiting_place(vhost, name)) is not None and place.stage is not None:
+            counts[place.work_queue] += _count_in(place.holder, postponed)
     return counts
+
+
+def _count_postponed(vhost: VHost) -> Counter[BaseQueue]:
+    """Count the expired entries that stay in each queue until the disk has space."""
+    return Counter(entry.queue for entry, _ in vhost.dead_letters.postponed)
+
+
+def _count_in(holder: DelayedExchange | BaseQueue, postponed: Counter[BaseQueue]) -> int:
+    if isinstance(holder, DelayedExchange):
+        return holder.held
+    return holder.message_count + holder.held_count + postponed[holder]

@@ -651,7 +651,9 @@ def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 
-def _job_request(channel: ServerChannel, method: spec.JobsList | spec.JobsCancel) -> None:
+def _job_request(
+    channel: ServerChannel, method: spec.JobsList | spec.JobsCancel | spec.JobsRequest
+) -> None:
     connection = channel.connection
 
     def respond(outcome: list[MethodRecord] | AMQPError) -> None:
@@ -672,5 +674,6 @@ HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
     spec.ChannelFlow: _flow,
     spec.JobsCancel: _job_request,
     spec.JobsList: _job_request,
+    spec.JobsRequest: _job_request,
     spec.TxCommit: _tx_commit,
 }

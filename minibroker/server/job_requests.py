@@ -1,4 +1,4 @@
-"""Answers `jobs.list` and `jobs.cancel`, in AMQP 0-9-1 and in the native protocol.
+"""Answers `jobs.request`, `jobs.list` and `jobs.cancel`, in AMQP 0-9-1 and the native protocol.
 
 A request can read many messages and wait for the disk, so it runs in a thread and not in the
 server's event loop. Source: docs/reference/native-protocol.md.
@@ -9,15 +9,19 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
+from ..common.job_requests import JobRequest, Operation, parse_states
 from ..errors import AMQPError, InternalError, PreconditionFailed, ResourceError
 from ..model.channel import Channel
+from ..model.contents import JobResult, Peek
+from ..model.jobs import check_access
 from ..wire.amqp import spec
-from ..wire.job_pages import pack_page
+from ..wire.job_pages import ListedJob, pack_page
+from ..wire.native import pack
 from .protocol import ServerConnection
 
-Request: TypeAlias = spec.JobsList | spec.JobsCancel
+Method: TypeAlias = spec.JobsRequest | spec.JobsList | spec.JobsCancel
 Respond: TypeAlias = Callable[[list[spec.MethodRecord] | AMQPError], None]
 MAX_PENDING = 100
 """The number of unanswered requests that one connection may have."""
@@ -31,14 +35,14 @@ class JobRequests:
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
-        self._pending: deque[tuple[Channel, Request, Respond]] = deque()
+        self._pending: deque[tuple[Channel, Method, Respond]] = deque()
 
-    def submit(self, channel: Channel, request: Request, respond: Respond) -> None:
+    def submit(self, channel: Channel, method: Method, respond: Respond) -> None:
         """Start a request. Requires the broker lock, which is also held when `respond` is called.
 
         Raises `AMQPError` if the request is rejected.
         """
-        channel.connection.access.check("read", "queue", request.queue)
+        check_access(channel.connection.access, _parse(method))
         if len(self._pending) >= MAX_PENDING:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:
@@ -46,14 +50,14 @@ class JobRequests:
                 threading.Thread(target=self._run, name="minibroker-jobs", daemon=True).start()
             except RuntimeError as error:
                 raise InternalError(f"cannot start a thread: {error}") from None
-        self._pending.append((channel, request, respond))
+        self._pending.append((channel, method, respond))
 
     def _run(self) -> None:
         lock, has_more = self._connection.lock, True
         while has_more:
             with lock:
-                channel, request, respond = self._pending[0]
-            outcome = [] if channel.closed else self._outcome(channel.vhost.name, request)
+                channel, method, respond = self._pending[0]
+            outcome = [] if channel.closed else self._outcome(channel.vhost.name, method)
             with lock:
                 self._pending.popleft()
                 has_more = bool(self._pending)
@@ -61,9 +65,10 @@ class JobRequests:
                     respond(outcome)
                     self._connection.wake()
 
-    def _outcome(self, vhost: str, request: Request) -> list[spec.MethodRecord] | AMQPError:
+    def _outcome(self, vhost: str, method: Method) -> list[spec.MethodRecord] | AMQPError:
         try:
-            return self._replies(vhost, request)
+            result = self._connection.broker.contents._run_job_request(_parse(method), vhost)
+            return self._replies(method, result)
         except AMQPError as error:
             return error
         except (KeyError, TypeError, ValueError) as error:
@@ -72,16 +77,33 @@ class JobRequests:
             self._connection.broker._model.on_error("handling a job request", error)
             return InternalError("internal broker error; see the broker's log for details")
 
-    def _replies(self, vhost: str, request: Request) -> list[spec.MethodRecord]:
-        contents, queue = self._connection.broker.contents, request.queue
-        if isinstance(request, spec.JobsCancel):
-            return [spec.JobsCancelOk(contents.cancel_job(queue, request.message_id, vhost=vhost))]
-        page = contents.delayed_jobs(
-            queue, vhost=vhost, count=min(request.limit, MAX_JOBS),
-            after=request.after.decode() or None,
-        )  # fmt: skip
-        jobs = [(each.due_at or 0, each.properties, each.body) for each in page.messages]
-        data = pack_page(jobs, page.next)
+    def _replies(self, method: Method, result: JobResult) -> list[spec.MethodRecord]:
+        if isinstance(method, spec.JobsCancel):
+            return [spec.JobsCancelOk(bool(result))]
+        if isinstance(result, Peek):
+            jobs = (
+                ListedJob(it.due_at, it.properties, it.body, it.state) for it in result.messages
+            )
+            data = pack_page(jobs, result.next)
+        else:
+            data = pack(result)
         size = min(self._connection.frame_max or MAX_PART, MAX_PART) - PART_OVERHEAD
         *parts, last = (data[start : start + size] for start in range(0, len(data), size))
-        return [*map(spec.JobsPart, parts), spec.JobsListOk(last)]
+        reply = spec.JobsListOk if isinstance(method, spec.JobsList) else spec.JobsRequestOk
+        return [*map(spec.JobsPart, parts), reply(last)]
+
+
+def _parse(method: Method) -> JobRequest:
+    """Convert a method to a request. Raises `PreconditionFailed` if it is invalid."""
+    if isinstance(method, spec.JobsCancel):
+        return JobRequest("cancel", method.queue, method.message_id)
+    if isinstance(method, spec.JobsList):
+        method = spec.JobsRequest("list", method.queue, "", "delayed", method.limit, method.after)
+    try:
+        return JobRequest(
+            cast("Operation", method.operation), method.queue, method.message_id,
+            parse_states(method.states.split(), ()), min(method.limit, MAX_JOBS),
+            method.after.decode() or None,
+        )  # fmt: skip
+    except ValueError as error:
+        raise PreconditionFailed(str(error)) from None

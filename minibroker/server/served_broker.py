@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from ..common.job_requests import JobRequest
 from ..model.access import Authorize
 from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
-from ..model.contents import Peek
+from ..model.contents import JobResult
 from ..model.profile import Profile
 from ..model.users import Users
 from ..model.vhost import VHost
@@ -19,15 +20,11 @@ if TYPE_CHECKING:
     from .sockets import Listener
 
 
-class WaitingJobs(Protocol):
-    """A broker's operations on the jobs that wait for a work queue. They block."""
+class JobOperations(Protocol):
+    """A broker's operations on the jobs of a work queue."""
 
-    def delayed_jobs(self, queue: str, *, vhost: str, count: int, after: str | None) -> Peek:
-        """List a page of a queue's delayed jobs."""
-        ...
-
-    def cancel_job(self, queue: str, message_id: str, *, vhost: str) -> bool:
-        """Remove a waiting job, and return whether that has prevented it from running."""
+    def _run_job_request(self, request: JobRequest, vhost: str) -> JobResult:
+        """Carry out a request, and block until its changes are stored."""
         ...
 
 
@@ -45,7 +42,7 @@ class ServedBroker(Protocol):
     """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
 
     @property
-    def contents(self) -> WaitingJobs:
+    def contents(self) -> JobOperations:
         """The operations on queued messages."""
         ...
 

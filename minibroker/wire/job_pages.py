@@ -1,24 +1,37 @@
-"""The encoding of the page in `jobs.list-ok`. Source: docs/reference/native-protocol.md."""
+"""The encoding of a page of jobs. Source: docs/reference/native-protocol.md."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeAlias
+from typing import NamedTuple
 
 from .native import pack, pack_properties, unpack, unpack_properties
 from .properties import Properties
 
-ListedJob: TypeAlias = tuple[int, Properties, bytes]
-"""A job's due time in milliseconds since the epoch, its properties and its body."""
+
+class ListedJob(NamedTuple):
+    """A job on a page."""
+
+    due: int | None
+    """In milliseconds since the epoch."""
+    properties: Properties
+    body: bytes
+    state: str = "delayed"
 
 
 def pack_page(jobs: Iterable[ListedJob], following: str | None) -> bytes:
-    """Encode jobs, and the start of the next page. Raises the errors of `pack_properties`."""
-    rows = [[due, pack_properties(properties), body] for due, properties, body in jobs]
+    """Encode jobs, and the start of the next page. Raises the errors of `pack_properties`.
+
+    A delayed job's row has no state, so that `jobs.list-ok` can use this format too.
+    """
+    rows = [
+        [due, pack_properties(properties), body, *([] if state == "delayed" else [state])]
+        for due, properties, body, state in jobs
+    ]
     return pack([rows, following])
 
 
 def unpack_page(data: bytes) -> tuple[list[ListedJob], str | None]:
     """Decode the result of `pack_page`."""
     rows, following = unpack(data)
-    return [(due, unpack_properties(packed), body) for due, packed, body in rows], following
+    return [ListedJob(row[0], unpack_properties(row[1]), *row[2:]) for row in rows], following

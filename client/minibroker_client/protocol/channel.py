@@ -78,7 +78,7 @@ class ProtocolChannel(ReleasedMethods):
         self._get_frames: dict[tuple[str, bool], bytes] = {}
         """Encoded `basic.get` requests, by queue and `no_ack`."""
         self._page_parts: list[bytes] = []
-        """The beginning of a `jobs.list-ok` that exceeds one frame."""
+        """The beginning of a page of jobs that exceeds one frame."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = PublishTracker()
         self.confirming = False
@@ -570,9 +570,9 @@ class ProtocolChannel(ReleasedMethods):
         match answer:
             case spec.BasicGetEmpty():
                 return None
-            case spec.JobsListOk():
+            case spec.JobsListOk() | spec.JobsRequestOk():
                 parts, self._page_parts = self._page_parts, []
-                return spec.JobsListOk(b"".join([*parts, answer.data]))
+                return type(answer)(b"".join([*parts, answer.data]))
             case spec.ConfirmSelectOk():
                 self.confirming = True
             case spec.BasicCancelOk():

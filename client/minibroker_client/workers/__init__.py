@@ -13,6 +13,6 @@ docs/design/client.md explains the design.
 """
 
 from .blocking import RpcClient, Worker
-from .rpc.waiting_jobs import DelayedJob
+from .rpc.job_info import DelayedJob, JobInfo
 
-__all__ = ["DelayedJob", "RpcClient", "Worker"]
+__all__ = ["DelayedJob", "JobInfo", "RpcClient", "Worker"]

@@ -7,11 +7,10 @@ while handlers and callers block.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
 from datetime import timedelta
 from functools import partial
-from itertools import chain
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.real_time import new_event_loop
@@ -21,9 +20,9 @@ from ..support.loop_thread import LoopEndedError, LoopThread
 from . import signals
 from .options import CallOptions, ConnectionOptions, check_names
 from .rpc import client as rpc
+from .rpc.blocking_job_control import BlockingJobControl
 from .rpc.bulk import BulkSend
 from .rpc.calls import closed_error
-from .rpc.waiting_jobs import DelayedJob
 from .sessions import Url
 from .worker import BaseWorker
 from .worker_thread import WorkerThread
@@ -130,7 +129,7 @@ class Worker(BaseWorker):
         self.stop()
 
 
-class RpcClient:
+class RpcClient(BlockingJobControl):
     """A client that calls a worker's handlers or sends them messages. Threads may share it.
 
     The client connects on its first use in each process, and reconnects by itself. Use it in a
@@ -312,60 +311,6 @@ class RpcClient:
             while batch := bulk.read(rest):
                 _call(thread, client._send(outgoing, batch))
         return bulk.confirmed
-
-    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
-        """Remove a job that is delayed, ready in its queue, or waiting for a retry.
-
-        If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, which takes 3 to 7 seconds per million.
-
-        Args:
-            queue: The queue that the job was sent to.
-            message_id: The ID that `send` returned.
-            timeout: Maximum time to connect and to wait for the broker, in seconds. `None` waits
-                indefinitely.
-
-        Returns:
-            `True` if the job was removed and will not run. `False` if no such job was waiting, or
-            if a consumer has a job with this ID.
-
-        Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
-            AccessRefused: The user lacks the read permission for the queue.
-            TimeoutError: The timeout expired first. The job may still be removed.
-            ConnectionLost: The call was interrupted. The job may have been removed.
-        """
-        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
-
-    def delayed_jobs(
-        self, queue: str | Queue, *, timeout: float | None = 30
-    ) -> Iterator[DelayedJob]:
-        """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
-
-        The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
-        Without a data directory, each page reads all delay queues, and a job can appear twice.
-
-        Args:
-            queue: The queue that the jobs were sent to.
-            timeout: Maximum time to connect and to fetch one page, in seconds. `None` waits
-                indefinitely.
-
-        Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
-            AccessRefused: The user lacks the read permission for the queue.
-            TimeoutError: The timeout expired first.
-            ConnectionLost: The client was closed during the call.
-        """
-        pages = rpc.RpcClient._job_pages(queue, timeout)
-
-        def fetch() -> list[DelayedJob]:
-            return self._run(lambda client: client._next_jobs(pages))
-
-        def later_jobs() -> Iterator[DelayedJob]:
-            while pages.has_more:
-                yield from fetch()
-
-        return chain(fetch(), later_jobs())  # the call itself raises, and not the first `next`
 
     def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
         thread, client = self._started()

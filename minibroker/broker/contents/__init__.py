@@ -1,26 +1,26 @@
 """Administrative operations on queued messages: peek, move, copy, requeue and delete.
 
 `peek` lists messages page by page, `move` transfers them, and `targets` determines their
-destinations. `jobs` lists and cancels a worker's jobs.
+destinations. `jobs` lists and changes a worker's jobs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeVar
+from typing import TypeVar, cast
 
+from ...common.job_requests import JobRequest
 from ...common.time_slices import run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
 from ...model.broker_model import BrokerModel
-from ...model.contents import Moved, Peek, PeekedMessage
+from ...model.contents import JobResult, Moved, Peek, PeekedMessage
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.flow_control import DISK
 from ...model.queues import Stream
 from ...model.vhost import VHost
-from .jobs.cancelling import cancel_job
-from .jobs.listing import JobPage, Mark
+from .jobs import run_request
 from .jobs.scanning import Steps
 from .move import Move
 from .peek import PageReader, delayed_messages, find_message, parse_mark, queue_messages
@@ -293,14 +293,13 @@ class Contents:
         Raises:
             ValueError: `count` or `after` is invalid.
         """
-        host = self._vhost(vhost)
-        _check_page(count, None)
-        return self._run_steps(host, JobPage(host, Mark.parse(host, after), count).read(queue))
+        request = JobRequest("list", queue, states=("delayed",), count=count, after=after)
+        return cast("Peek", self._run_job_request(request, vhost))
 
     def cancel_job(self, queue: str, message_id: str, *, vhost: str = "/") -> bool:
         """Remove every copy of a job that is delayed, ready or waiting for a worker's retry.
 
-        The removal is stored before this returns.
+        The removal is stored before this returns. A job that a consumer has keeps its retry.
 
         Args:
             queue: The work queue, which need not exist.
@@ -314,11 +313,15 @@ class Contents:
         Raises:
             InternalError: The data directory cannot be written.
         """
+        return bool(self._run_job_request(JobRequest("cancel", queue, message_id), vhost))
+
+    def _run_job_request(self, request: JobRequest, vhost: str) -> JobResult:
+        """Carry out a request, and store its changes. The caller checks the permissions."""
         host = self._vhost(vhost)
-        removed, may_run = self._run_steps(host, cancel_job(host, queue, message_id))
-        if removed and host.journal is not None:
+        result, has_changed = self._run_steps(host, run_request(host, request))
+        if has_changed and host.journal is not None:
             host.journal.committer.wait()
-        return removed > 0 and not may_run
+        return result
 
     # -- Shared helpers
 

@@ -10,10 +10,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from ...common.worker_headers import DEAD_SUFFIX
 from ...model.dead_letter import strip_death_headers
 from ...model.exchanges import Exchange
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
-from ...model.origin import possible_origins
+from ...model.origin import Origin, origin_of, possible_origins
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import sorted_table
@@ -50,9 +51,7 @@ class PlannedMove:
 
 
 MoveTarget: TypeAlias = Callable[[Message], PlannedMove | SkipReason]
-"""A function that plans a move or returns a skip reason: `to_queue`, `to_exchange` or
-`to_origin`.
-"""
+"""A function that plans a move or returns a skip reason, such as `to_queue`."""
 
 
 def _plan_direct(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | SkipReason:
@@ -115,13 +114,7 @@ def to_origin(
     origin = origins[0]
     if origin.queue == source:
         return "the message failed in this queue"
-    headers = strip_death_headers(message.headers)
-    before = headers.get(REQUEUE_COUNT)
-    headers[REQUEUED_FROM] = source
-    headers[REQUEUE_COUNT] = Long(increment_int64(before) if isinstance(before, int) else 1)
-    properties = message.properties.replace(headers=sorted_table(headers))
-    keys = origin.routing_keys or (message.routing_key,)
-    sent = _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
+    sent = _requeued(message, source, origin)
     queue = vhost.queues.get(origin.queue)
     if queue is not None:
         return _plan_direct(vhost, sent, queue)
@@ -129,6 +122,25 @@ def to_origin(
     if isinstance(planned, PlannedMove):
         return planned
     return f"queue '{origin.queue}' no longer exists, and {planned}"
+
+
+def to_work_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipReason:
+    """Plan to return a failed job to its work queue, even if its headers do not name that queue."""
+    origin = origin_of(message, vhost)
+    if origin is None or origin.queue != name:
+        origin = Origin(name, "", (name,))
+    return to_queue(vhost, name, _requeued(message, name + DEAD_SUFFIX, origin))
+
+
+def _requeued(message: Message, source: str, origin: Origin) -> Message:
+    """Return a dead letter with its original address, and without its death history."""
+    headers = strip_death_headers(message.headers)
+    before = headers.get(REQUEUE_COUNT)
+    headers[REQUEUED_FROM] = source
+    headers[REQUEUE_COUNT] = Long(increment_int64(before) if isinstance(before, int) else 1)
+    properties = message.properties.replace(headers=sorted_table(headers))
+    keys = origin.routing_keys or (message.routing_key,)
+    return _readdress(message, origin.exchange, keys, properties, keep_deaths=False)
 
 
 def _readdress(

@@ -1,4 +1,4 @@
-"""Endpoints to publish, get, search, resend, move, delete and cancel messages, and explain routing.
+"""Endpoints to publish, get, search, resend, move and delete messages, and explain routing.
 
 RabbitMQ's API has only `publish` and `get`. The peek endpoints represent a message as `get` does,
 with additional fields.
@@ -15,7 +15,6 @@ from ...model.channel import Channel
 from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.explaining import explain
 from ...model.explaining.budget import MAX_WORK
-from ...model.jobs import count_delayed_jobs
 from ...model.message import ExtendedMessage, Message
 from ...model.queues import Entry
 from ...model.vhost import VHost
@@ -189,7 +188,7 @@ def _peek(request: ApiRequest) -> object:
     else:
         message = contents.find(queue, number, vhost=page["vhost"])
         found = Peek() if message is None else Peek([message], scanned=1)
-    return _page_row(found, shown, request.vhost()) | search.response_fields()
+    return page_row(found, shown, request.vhost()) | search.response_fields()
 
 
 def _peek_held(request: ApiRequest) -> object:
@@ -198,26 +197,28 @@ def _peek_held(request: ApiRequest) -> object:
     page = _page(request, shown, search)
     _ensure_access(request, "read", "exchange", exchange)
     found = request.broker.contents.peek_held(exchange, **page)
-    return _page_row(found, shown, request.vhost()) | search.response_fields()
+    return page_row(found, shown, request.vhost()) | search.response_fields()
 
 
 def _page(request: ApiRequest, shown: RowFormat, search: _Search) -> dict[str, Any]:
     """Return the requested page as keyword arguments for `Contents.peek` or `peek_held`."""
     return {
-        **_page_range(request, shown),
+        **page_range(request, shown),
         "truncate": None if shown.decode else shown.truncate,
         "where": search.matches if search.criteria else None,
     }
 
 
-def _page_range(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
+def page_range(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
+    """Return the `vhost`, `count` and `after` of the requested page."""
     count, after = request.body.number("count", 50), request.body.fields.get("after")
     if count > MAX_PEEK:
         raise bad_request(f"count must be at most {MAX_PEEK}, not {count}")
     return {"vhost": request.names["vhost"], "count": shown.limit(count), "after": after}
 
 
-def _page_row(page: Peek, shown: RowFormat, vhost: VHost) -> Row:
+def page_row(page: Peek, shown: RowFormat, vhost: VHost) -> Row:
+    """Return the JSON representation of a page."""
     rows = [peeked_row(each, shown, vhost) for each in page.messages]
     return {"messages": rows, "next": page.next, "scanned": page.scanned}
 
@@ -248,33 +249,6 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
         queue, exchange, keys = found.origin
         row["origin"] = {"queue": queue, "exchange": exchange, "routing_keys": list(keys)}
     return row
-
-
-# -- A worker's jobs
-
-
-def _delayed_jobs(request: ApiRequest) -> object:
-    queue, shown = _work_queue(request), RowFormat.from_fields(request.body)
-    found = request.broker.contents.delayed_jobs(queue, **_page_range(request, shown))
-    return _page_row(found, shown, request.vhost())
-
-
-def _cancel_job(request: ApiRequest) -> object:
-    request.body.ensure_keys("message_id")
-    queue, message_id = _work_queue(request), request.body.text("message_id")
-    contents = request.broker.contents
-    return {"cancelled": contents.cancel_job(queue, message_id, vhost=request.names["vhost"])}
-
-
-def _work_queue(request: ApiRequest) -> str:
-    """Return the queue name in the path. A deleted queue's delayed jobs still wait for it."""
-    name, vhost = request.names["queue"], request.vhost()
-    if name not in vhost.queues:
-        with vhost.lock:
-            if not count_delayed_jobs(vhost)[name]:
-                request.queue()  # raises
-    _ensure_access(request, "read", "queue", name)
-    return name
 
 
 # -- Move, copy, requeue and delete
@@ -359,8 +333,6 @@ RESOURCES = (
     # Not a field of `requeue`, which an older broker would ignore.
     Resource("/queues/{vhost}/{queue}/requeue-plan", {"POST": partial(_requeue, dry_run=True)}),
     Resource("/queues/{vhost}/{queue}/delete", {"POST": _delete}),
-    Resource("/queues/{vhost}/{queue}/delayed", {"POST": _delayed_jobs}),
-    Resource("/queues/{vhost}/{queue}/cancel", {"POST": _cancel_job}),
     Resource("/exchanges/{vhost}/{exchange}/peek", {"POST": _peek_held}),
     Resource("/exchanges/{vhost}/{exchange}/explain", {"POST": _explain}),
 )

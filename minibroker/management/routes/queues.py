@@ -8,7 +8,7 @@ from functools import cache, lru_cache, partial
 from operator import attrgetter
 
 from ...common.unix_time import EPOCH
-from ...model.jobs import count_delayed_jobs
+from ...model.jobs import JobQueue, count_delayed_jobs
 from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
 from ...model.queues.paged import Page
@@ -188,10 +188,16 @@ def _queue(request: ApiRequest) -> object:
     more: Fields[BaseQueue] = {
         "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,
         "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.all],
+        "job_counts": _job_counts,
         "incoming": lambda _: [],
         "deliveries": lambda _: [],
     }
     return detailed(request, request.queue(), {**_sampled_fields(request), **more})
+
+
+def _job_counts(queue: BaseQueue) -> object:
+    parts = JobQueue.find(queue.vhost, queue.name)
+    return parts.counts() if parts.has_own_parts else OMITTED
 
 
 def _put(request: ApiRequest) -> object:

@@ -534,3 +534,18 @@ class JobsQos(NamedTuple):
 @_method(JOBS_CLASS, 31, "")
 class JobsQosOk(NamedTuple):
     pass
+
+
+@_method(JOBS_CLASS, 40, "shortstr shortstr shortstr shortstr short longstr")
+class JobsRequest(NamedTuple):
+    operation: str = ""
+    queue: str = ""
+    message_id: str = ""
+    states: str = ""
+    limit: int = 0
+    after: bytes = b""
+
+
+@_method(JOBS_CLASS, 41, "longstr")
+class JobsRequestOk(NamedTuple):
+    data: bytes = b""

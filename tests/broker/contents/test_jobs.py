@@ -1,17 +1,24 @@
-"""Listing and cancelling jobs while they move, and in the states that a client rarely sees."""
+"""Listing and changing jobs while they move, and in the states that a client rarely sees."""
 
+from functools import partial
 from itertools import count, islice
 
 import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker.broker.contents.jobs.cancelling import cancel_job
-from minibroker.broker.contents.jobs.listing import JobPage, Mark
+from minibroker.broker.contents.jobs.delayed import DelayedJobPage, Mark
+from minibroker.broker.contents.jobs.listing import list_jobs
+from minibroker.common.job_requests import STATES, JobRequest
 from minibroker.model import dead_letter
+from minibroker.model.jobs import JobQueue
 from minibroker.wire.properties import Properties
 from minibroker_client import Queue, RpcClient
+from minibroker_client.exceptions import PreconditionFailed
+from minibroker_client.workers.rpc import job_control
 
 DAY = 86_400
+RETRY = {"x-original-queue": "jobs", "x-retry-count": 1}
 
 
 @pytest.fixture
@@ -33,6 +40,27 @@ def channel(broker):
 
 def ids(page):
     return [each.properties.message_id for each in page.messages]
+
+
+def states(rpc):
+    """Return the state of each job by ID, and check that the counts agree."""
+    jobs = list(rpc.jobs("jobs"))
+    assert rpc.job_counts("jobs") == {each: sum(it.state == each for it in jobs) for each in STATES}
+    return {job.message_id: job.state for job in jobs}
+
+
+def declare_retry_queue(channel, seconds=1):
+    arguments = {
+        "x-message-ttl": 1000 * seconds, "x-dead-letter-exchange": "",
+        "x-dead-letter-routing-key": "jobs", "x-queue-type": "quorum",
+        "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish",
+    }  # fmt: skip
+    return channel.declare_queue(f"jobs.retry.{seconds}s", durable=True, arguments=arguments).queue
+
+
+def put(channel, queue, message_id, headers=None, **properties):
+    properties = Properties(delivery_mode=2, message_id=message_id, headers=headers, **properties)
+    channel.publish("", queue, b"", properties)
 
 
 def interrupted(steps, after, action):
@@ -84,7 +112,7 @@ def test_job_that_moves_during_the_listing_is_listed_once(broker, rpc):
     for after in count():
         rpc.send("jobs", 0, delay=3, message_id="a")
         due = broker.clock.now() + 3000
-        steps = JobPage(vhost, Mark.parse(vhost, None), 10).read("jobs")
+        steps = DelayedJobPage(JobQueue.find(vhost, "jobs"), Mark.parse(vhost, None), 10).read()
         if (page := interrupted(steps, after, lambda: broker.clock.advance(1))) is None:
             break
         assert [each.due_at for each in page.messages] == [due]
@@ -153,3 +181,158 @@ def test_ready_jobs_are_cancelled_anywhere_in_a_paged_backlog(tmp_path, argument
         channel.nack(channel.get("jobs").entry.tag)
         assert broker.contents.cancel_job("jobs", "a")
         assert channel.declare_queue("jobs", passive=True).message_count == 1400 - 14
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+@pytest.mark.parametrize("is_published_first", [False, True])
+def test_retry_is_removed_only_if_the_job_is_reported_as_cancelled(
+    broker, channel, rpc, backoff, is_published_first
+):
+    channel.declare_queue("jobs")
+    retries = declare_retry_queue(channel) if backoff else "jobs"
+    for after in count():
+        rpc.purge("jobs")
+        put(channel, "jobs", "a")
+        attempt = channel.get("jobs")
+        if is_published_first:
+            put(channel, retries, "a", RETRY)
+            action = list
+        else:
+            action = partial(put, channel, retries, "a", RETRY)
+        result = interrupted(cancel_job(broker.vhosts["/"], "jobs", "a"), after, action)
+        channel.ack(attempt.entry.tag)
+        if result is None:
+            break
+        assert (result, list(states(rpc))) == ((0, True), ["a"])
+        assert (rpc.cancel("jobs", "a"), states(rpc)) == (True, {})
+    assert after > 2
+
+
+def test_other_job_with_the_id_of_a_running_one_is_still_removed(channel, rpc):
+    for delay in (0, 0, 5):
+        rpc.send("jobs", 0, delay=delay, message_id="a")
+    channel.get("jobs")
+    assert not rpc.cancel("jobs", "a")
+    assert [job.state for job in rpc.jobs("jobs")] == ["running"]
+
+
+def test_short_list_is_read_without_releasing_the_lock(broker, channel, rpc):
+    rpc.send("jobs", 0, delay=1)
+    for number in range(99):
+        put(channel, "jobs", str(number))
+    parts = JobQueue.find(broker.vhosts["/"], "jobs")
+    request = JobRequest("list", "jobs", states=STATES, count=100)
+    assert list(list_jobs(parts, request)) == []
+    for number in range(99):
+        put(channel, "jobs", str(number))
+    assert list(list_jobs(parts, request)) != []
+
+
+@pytest.mark.parametrize("page_size", [1, 7, 200])
+@pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 2}, {"x-queue-type": "quorum"}])
+def test_pages_list_each_job_once(broker, channel, rpc, page_size, arguments, monkeypatch):
+    monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", page_size)
+    monkeypatch.setattr(job_control, "MAX_PAGE_SIZE", page_size)
+    channel.declare_queue("jobs", durable=True, arguments=arguments)
+    channel.declare_queue("jobs.dead")
+    queues = "jobs", "jobs", declare_retry_queue(channel), declare_retry_queue(channel, 5)
+    size = max(page_size, 7)
+    for number, queue in enumerate([*queues, "jobs.dead"] * size):
+        put(channel, queue, str(number), priority=number % 3)
+    for number in range(7):
+        rpc.send("jobs", 0, delay=number + 1)
+    fetched = [channel.get("jobs") for _ in range(size + 1)]
+    channel.nack(fetched[0].entry.tag)
+    listed = states(rpc)
+    expected = zip(STATES, (7, size, size, 2 * size, size), strict=True)
+    assert list(listed.values()) == [state for state, times in expected for _ in range(times)]
+    selected = [job.message_id for job in rpc.jobs("jobs", ["failed", "running"])]
+    assert selected == [name for name, state in listed.items() if state in {"failed", "running"}]
+
+
+def test_first_page_of_a_paged_backlog_reads_only_its_jobs(tmp_path):
+    with Broker(data=tmp_path, clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        retries = declare_retry_queue(channel)
+        for number in range(1400):
+            put(channel, retries, str(number))
+        broker.sync()
+        request = JobRequest("list", "jobs", states=STATES, count=2)
+        page = broker.contents._run_job_request(request, "/")
+        assert (ids(page), page.scanned) == (["0", "1"], 2)
+
+
+@pytest.mark.parametrize("obstacle", ["full queue", "full disk"])
+def test_due_retry_that_cannot_enter_its_queue_is_listed_and_purged(
+    broker, channel, rpc, obstacle, monkeypatch
+):
+    channel.declare_queue("jobs", arguments={"x-overflow": "reject-publish", "x-max-length": 1})
+    put(channel, "jobs", "a")
+    put(channel, declare_retry_queue(channel), "b", RETRY)
+    monkeypatch.setattr(dead_letter, "has_space_to_copy", lambda *_: obstacle != "full disk")
+    broker.clock.advance(1)
+    assert states(rpc) == {"a": "ready", "b": "retrying"}
+    assert (rpc.purge("jobs"), states(rpc)) == (2, {})
+    broker._check()
+
+
+@pytest.mark.parametrize(("state", "kept"), [("ready", "retrying"), ("retrying", "ready")])
+def test_quorum_queue_s_own_delayed_retry_is_a_retrying_job(state, kept):
+    with Broker(clock=ManualClock(), profile="rabbitmq-4.3") as broker, RpcClient(broker) as rpc:
+        channel = broker.connect().channel()
+        delayed_retry = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
+        channel.declare_queue(
+            "jobs", durable=True, arguments={"x-queue-type": "quorum", **delayed_retry}
+        )
+        for name in ("retrying", "ready"):
+            put(channel, "jobs", name)
+        channel.nack(channel.get("jobs").entry.tag)
+        assert states(rpc) == {"ready": "ready", "retrying": "retrying"}
+        assert (rpc.purge("jobs", state), states(rpc)) == (1, {kept: kept})
+        broker._check()
+
+
+@pytest.mark.parametrize("obstacle", ["no longer exists", "is full"])
+def test_job_stays_failed_if_its_queue_cannot_accept_it(channel, rpc, obstacle):
+    channel.declare_queue("jobs.dead")
+    put(channel, "jobs.dead", "a")
+    if obstacle == "is full":
+        channel.declare_queue("jobs", arguments={"x-overflow": "reject-publish", "x-max-length": 0})
+    with pytest.raises(PreconditionFailed, match=f"queue 'jobs' {obstacle}"):
+        rpc.retry("jobs", "a")
+    assert states(rpc) == {"a": "failed"}
+    channel.delete_queue("jobs")
+    channel.declare_queue("jobs")
+    assert (rpc.retry("jobs", "a"), states(rpc)) == (True, {"a": "ready"})
+
+
+def test_failures_in_another_queue_are_not_reported(channel, rpc):
+    channel.declare_queue("jobs")
+    put(channel, "jobs", "a", RETRY | {"x-original-queue": "mail", "x-exception-type": "OSError"})
+    assert [(job.attempts, job.error) for job in rpc.jobs("jobs")] == [(0, None)]
+
+
+def test_purging_all_delay_queues_cancels_the_jobs_in_timers(tmp_path):
+    with Broker(data=tmp_path, fsync="never") as broker, RpcClient(broker) as rpc:
+        channel = broker.connect().channel()
+        for queue, priority in ("jobs", 0), ("jobs", 1), ("mail", 0):
+            rpc.send(queue, 0, delay=DAY, priority=priority)
+        for _ in range(1400):
+            paged = Properties(delivery_mode=2, headers={"x-delay": DAY * 1000})
+            channel.publish("jobs.delay.timer", "timer.due", b"", paged)
+        broker.sync()
+        assert channel.purge_queue("jobs") == channel.purge_queue("jobs.delay.due") == 0
+        names = [name for name in broker.vhosts["/"].queues if name.startswith("jobs.delay")]
+        assert sum(map(channel.purge_queue, names)) == 1402
+        rpc.send("jobs", 0, delay=DAY, message_id="later")
+        broker._check()
+    with RpcClient(tmp_path.as_uri()) as rpc:
+        assert (states(rpc), rpc.job_counts("mail")["delayed"]) == ({"later": "delayed"}, 1)
+
+
+def test_purging_an_unrelated_queue_with_a_timer_s_name_keeps_the_held_messages(broker, channel):
+    name = "own.delay.timer"
+    channel.declare_exchange(name, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.declare_queue(name)
+    channel.publish(name, "", b"", Properties(headers={"x-delay": 1000}))
+    assert (channel.purge_queue(name), len(broker.contents.peek_held(name).messages)) == (0, 1)

@@ -97,7 +97,7 @@ def test_nowait_suppresses_the_reply(prepared: Client, method: MethodRecord) -> 
 def test_the_test_tables_cover_every_handled_method() -> None:
     asked = {type(method) for method, _ in ANSWERED} | {type(method) for method, *_ in REFUSED}
     handled = {*METHODS, *HANDLERS, spec.BasicAck, spec.BasicNack, spec.BasicReject}
-    elsewhere = {spec.ChannelClose, spec.JobsList, spec.JobsCancel, spec.JobsQos}
+    elsewhere = {spec.ChannelClose, spec.JobsList, spec.JobsCancel, spec.JobsQos, spec.JobsRequest}
     assert handled == {*asked, *elsewhere} - {spec.BasicPublish}
     silent = {spec.BasicAck, spec.BasicNack, spec.BasicReject, spec.BasicRecoverAsync}
     answers = {record.__name__ for record in LAYOUTS if record.__name__.endswith("Ok")}

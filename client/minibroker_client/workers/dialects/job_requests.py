@@ -1,16 +1,18 @@
-"""The requests with which a client lists and cancels jobs. Only MiniBroker answers them."""
+"""The requests with which a client lists and changes jobs. Only MiniBroker answers them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from minibroker.common.worker_headers import FEATURES, JOB_REQUESTS
+from minibroker.common.job_requests import JobRequest
+from minibroker.common.worker_headers import FEATURES, JOB_REQUESTS, JOB_STATES
 from minibroker.errors import MiniBrokerError
-from minibroker.model.jobs import native_job_features
+from minibroker.model.contents import Peek
+from minibroker.model.jobs import check_access, native_job_features
 from minibroker.wire.amqp import spec
 from minibroker.wire.job_pages import ListedJob, unpack_page
+from minibroker.wire.native import unpack
 
 from ...aio.shells.base import Shell
 from ...aio.shells.local import LocalShell
@@ -24,10 +26,6 @@ if TYPE_CHECKING:
 
     from ..channel_pool import ChannelPool
 
-T = TypeVar("T")
-Page: TypeAlias = tuple[list[ListedJob], str | None]
-"""Jobs, and the start of the next page if there is one."""
-
 
 def announced_features(shell: Shell[Any]) -> list[str]:
     """Return the features of a broker. RabbitMQ and backends have none."""
@@ -40,7 +38,7 @@ def announced_features(shell: Shell[Any]) -> list[str]:
 def job_requests(pool: ChannelPool, shell: Shell[Any], scheme: str) -> LocalJobs | ServerJobs:
     """Return the job requests of a broker. Raises `NotSupported` if it has none."""
     if JOB_REQUESTS in announced_features(shell):
-        return LocalJobs(shell) if isinstance(shell, LocalShell) else ServerJobs(pool)
+        return LocalJobs(shell) if isinstance(shell, LocalShell) else ServerJobs(pool, shell)
     if isinstance(shell, SocketShell):
         server = shell.protocol.server_properties
         information = str(server.get("information")).partition(",")[0]
@@ -59,20 +57,34 @@ def job_requests(pool: ChannelPool, shell: Shell[Any], scheme: str) -> LocalJobs
 class ServerJobs:
     """The job requests to a server, or to the broker process of a shared data directory."""
 
-    def __init__(self, pool: ChannelPool) -> None:
-        self._pool = pool
+    def __init__(self, pool: ChannelPool, shell: Shell[Any]) -> None:
+        self._pool, self._has_states = pool, JOB_STATES in announced_features(shell)
 
-    async def cancel(self, queue: str, message_id: str) -> bool:
-        """Remove a waiting job, and return whether that has prevented it from running."""
+    async def perform(self, request: JobRequest) -> Any:
+        """Return a page and its `next` value, the counts, or the number of changed jobs."""
+        method = self._method_for(request)
         async with self._pool.channel() as channel:
-            reply: spec.JobsCancelOk = await channel._call(spec.JobsCancel(queue, message_id))
-        return reply.cancelled
+            reply = await channel._call(method)
+        if isinstance(reply, spec.JobsCancelOk):
+            return reply.cancelled
+        return (unpack_page if request.operation == "list" else unpack)(reply.data)
 
-    async def page(self, queue: str, count: int, after: str | None) -> Page:
-        """Return up to `count` delayed jobs."""
-        async with self._pool.channel() as channel:
-            reply = await channel._call(spec.JobsList(queue, count, (after or "").encode()))
-        return unpack_page(reply.data)
+    def _method_for(self, request: JobRequest) -> spec.MethodRecord:
+        """Prefer the methods that MiniBroker 0.4 has too."""
+        queue, after = request.queue, (request.after or "").encode()
+        if request.operation == "cancel":
+            return spec.JobsCancel(queue, request.message_id)
+        if request.operation == "list" and request.states == ("delayed",):
+            return spec.JobsList(queue, request.count, after)
+        if not self._has_states:
+            raise NotSupported(
+                "this broker can only list delayed jobs and cancel jobs. Upgrade it, or for a "
+                "shared directory, restart the programs that use it"
+            )
+        states = " ".join(request.states)
+        return spec.JobsRequest(
+            request.operation, queue, request.message_id, states, request.count, after
+        )
 
 
 class LocalJobs:
@@ -83,29 +95,20 @@ class LocalJobs:
         self._contents = cast("Broker", self._connection._broker_ref).contents
         self._vhost = self._connection.vhost.name
 
-    async def cancel(self, queue: str, message_id: str) -> bool:
-        """Remove a waiting job, and return whether that has prevented it from running."""
-        return await self._run(
-            queue, lambda: self._contents.cancel_job(queue, message_id, vhost=self._vhost)
-        )
-
-    async def page(self, queue: str, count: int, after: str | None) -> Page:
-        """Return up to `count` delayed jobs."""
-        page = await self._run(
-            queue,
-            lambda: self._contents.delayed_jobs(queue, vhost=self._vhost, count=count, after=after),
-        )
-        return [(each.due_at or 0, each.properties, each.body) for each in page.messages], page.next
-
-    async def _run(self, queue: str, operation: Callable[[], T]) -> T:
+    async def perform(self, request: JobRequest) -> Any:
+        """Return a page and its `next` value, the counts, or the number of changed jobs."""
         executor = DaemonExecutor()  # the default one rejects calls once the main thread has ended
         try:
-            self._connection.access.check("read", "queue", queue)
-            result: T = await asyncio.wrap_future(executor.submit(operation))
+            check_access(self._connection.access, request)
+            running = executor.submit(self._contents._run_job_request, request, self._vhost)
+            result = await asyncio.wrap_future(running)
         except MiniBrokerError as error:
             raise to_client_error(error, "") from error
         finally:
             executor.shutdown(wait=False)
         if self._connection.closed:  # a killed test broker restores an earlier state
             raise ConnectionLost("the connection is closed")
-        return result
+        if not isinstance(result, Peek):
+            return result
+        jobs = [ListedJob(it.due_at, it.properties, it.body, it.state) for it in result.messages]
+        return jobs, result.next

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Self, TypeVar, Unpack, overload
@@ -23,11 +23,12 @@ from ..outcomes import application_headers
 from ..outgoing import JobMessage, Outgoing, compression_for
 from ..sessions import Sessions, Url
 from ..signals import running_workers
+from .arguments import check_timeout, name_of
 from .bulk import BulkSend
 from .calls import Call, Calls
+from .job_control import JobControl
 from .requests import Requests
 from .sending import Sender
-from .waiting_jobs import DelayedJob, JobPages, cancel_job
 
 T = TypeVar("T")
 
@@ -39,10 +40,10 @@ class _LoopState:
     calls: Calls | None = None
     sender: Sender | None = None
     jobs: Requests | None = None
-    """For listing and cancelling. A server does not read from a blocked sender's connection."""
+    """For job requests. A server does not read from a blocked sender's connection."""
 
 
-class RpcClient:
+class RpcClient(JobControl):
     """An asyncio client that calls a worker's handlers or sends them messages. Tasks may share it.
 
     The client connects on its first use in each event loop, and reconnects by itself. Use it in
@@ -117,7 +118,7 @@ class RpcClient:
             MessageNacked: The broker rejected the request, for example because the queue is full.
             ConnectionLost: The client was closed during the call.
         """
-        _check_timeout(timeout)
+        check_timeout(timeout)
         model = model_of(result_type)
         options = {
             "headers": headers, "serializer": serializer, "priority": _checked_priority(priority),
@@ -248,74 +249,6 @@ class RpcClient:
     async def _send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
         await self._sender().send(outgoing, messages)
 
-    async def cancel(
-        self,
-        queue: str | Queue,
-        message_id: str,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> bool:
-        """Remove a job that is delayed, ready in its queue, or waiting for a retry.
-
-        If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, which takes 3 to 7 seconds per million.
-
-        Args:
-            queue: The queue that the job was sent to.
-            message_id: The ID that `send` returned.
-            timeout: Maximum time to connect and to wait for the broker, in seconds. `None` waits
-                indefinitely.
-
-        Returns:
-            `True` if the job was removed and will not run. `False` if no such job was waiting, or
-            if a consumer has a job with this ID.
-
-        Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
-            AccessRefused: The user lacks the read permission for the queue.
-            TimeoutError: The timeout expired first. The job may still be removed.
-            ConnectionLost: The call was interrupted. The job may have been removed.
-        """
-        _check_timeout(timeout)
-        if not message_id or not isinstance(message_id, str):
-            raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
-        return await cancel_job(self._job_requests(), _name_of(queue), message_id, timeout)
-
-    async def delayed_jobs(
-        self,
-        queue: str | Queue,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> AsyncIterator[DelayedJob]:
-        """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
-
-        The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
-        Without a data directory, each page reads all delay queues, and a job can appear twice.
-
-        Args:
-            queue: The queue that the jobs were sent to.
-            timeout: Maximum time to connect and to fetch one page, in seconds. `None` waits
-                indefinitely.
-
-        Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
-            AccessRefused: The user lacks the read permission for the queue.
-            TimeoutError: The timeout expired first.
-            ConnectionLost: The client was closed during the call.
-        """
-        pages = self._job_pages(queue, timeout)
-        while pages.has_more:
-            for job in await self._next_jobs(pages):
-                yield job
-
-    @staticmethod
-    def _job_pages(queue: str | Queue, timeout: float | None) -> JobPages:
-        _check_timeout(timeout)
-        return JobPages(_name_of(queue), timeout)
-
-    async def _next_jobs(self, pages: JobPages) -> list[DelayedJob]:
-        return await pages.fetch(self._job_requests())
-
     def _job_requests(self) -> Requests:
         state = self._state()
         if state.jobs is None or state.jobs.closed.is_set():
@@ -374,9 +307,9 @@ def prepare_send(  # noqa: PLR0913 -- the options of `send`
     compression: str | None,
 ) -> Outgoing:
     """Validate the arguments that `send` and `send_many` share."""
-    _check_timeout(timeout)
+    check_timeout(timeout)
     return Outgoing(
-        _name_of(queue), queue if isinstance(queue, Queue) else None, parse_delay(delay), timeout,
+        name_of(queue), queue if isinstance(queue, Queue) else None, parse_delay(delay), timeout,
         copied(application_headers(headers)), serializer, compression, _checked_priority(priority),
     )  # fmt: skip
 
@@ -385,15 +318,3 @@ def _checked_priority(priority: int) -> int:
     if priority not in range(256):
         raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
     return int(priority)
-
-
-def _name_of(queue: str | Queue) -> str:
-    name = queue.name if isinstance(queue, Queue) else queue
-    if not name or not isinstance(name, str):
-        raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
-    return name
-
-
-def _check_timeout(timeout: float | None) -> None:
-    if timeout is not None and not 0 < timeout < float("inf"):
-        raise ValueError(f"timeout must be a positive number or None, got {timeout!r}")

@@ -4,6 +4,9 @@ Unless a consumer receives it, a job only moves forward: from the timer exchange
 or from a retry queue, into the work queue. A search in that order therefore cannot miss it. A
 consumer can put the job back behind the search, by requeuing or retrying it. So the search also
 watches the deliveries, and is conclusive only if no consumer had the job in the meantime.
+
+A worker publishes a retry before it acks the failed attempt. While a consumer has the job, the
+answer is "not cancelled", so such a retry must stay. Other jobs with the same ID are removed.
 """
 
 from __future__ import annotations
@@ -11,45 +14,43 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
+from ....common.worker_headers import ORIGINAL_QUEUE
 from ....model.exchanges import DelayedExchange
+from ....model.jobs import JobQueue
 from ....model.queues import BaseQueue, Entry, Stream
 from ....model.queues.listeners import QueueListener, combine_listeners, without_listener
 from ....model.vhost import VHost
 from ....wire.amqp.encoded_properties import for_reading
 from ..move import Move
-from .scanning import Steps, batches, find_places, queued_entries, staged_entries
+from .scanning import IdMatcher, Steps, batches, queued_entries, staged_entries
 
 
 def cancel_job(vhost: VHost, queue: str, message_id: str) -> Steps[tuple[int, bool]]:
     """Remove a job's waiting copies. Return their number, and whether a copy may still run."""
-    removed = 0
-    holders = yield from _find_holders(vhost, queue)
+    removed, parts = 0, JobQueue.find(vhost, queue)
     while True:
-        search = _Search(vhost, queue, message_id)
-        yield from search.run(holders)
+        search = _Search(parts, message_id)
+        yield from search.run()
         removed += search.removed
         # The job may have moved into a new queue, or its consumer may have requeued it in time.
-        searched, holders = holders, (yield from _find_holders(vhost, queue))
-        if holders == searched and not (search.removed and search.may_run):
+        searched, parts = parts, JobQueue.find(vhost, queue)
+        is_complete = (parts.places, parts.work) == (searched.places, searched.work)
+        if is_complete and not (search.removed and search.may_run):
             return removed, search.may_run
-
-
-def _find_holders(vhost: VHost, queue: str) -> Steps[list[DelayedExchange | BaseQueue]]:
-    holders = [place.holder for place in (yield from find_places(vhost, queue))]
-    return [*holders, vhost.queues[queue]] if queue in vhost.queues else holders
 
 
 class _Search(QueueListener):
     """One pass over the places where a job can be."""
 
-    def __init__(self, vhost: VHost, work_queue: str, message_id: str) -> None:
+    def __init__(self, parts: JobQueue, message_id: str) -> None:
         self.removed = 0
         self.may_run = False
         """Whether a consumer had a copy during the search, or a stream stores one."""
-        self._vhost, self._work_queue, self._message_id = vhost, work_queue, message_id
-        self._encoded_id = message_id.encode(errors="surrogatepass")
+        self._parts, self._vhost, self._matches = parts, parts.vhost, IdMatcher(message_id)
 
-    def run(self, holders: list[DelayedExchange | BaseQueue]) -> Steps[None]:
+    def run(self) -> Steps[None]:
+        work, text = self._parts.work, self._matches.encoded
+        holders = [place.holder for place in self._parts.places] + ([] if work is None else [work])
         queues = {each for each in holders if isinstance(each, BaseQueue)}
         with ExitStack() as stack:
             for queue in queues:
@@ -59,13 +60,13 @@ class _Search(QueueListener):
                 yield
             for holder in holders:
                 if isinstance(holder, DelayedExchange):
-                    for count in holder.discard_by_id(self._message_id):
+                    for count in holder.discard_by_id(self._matches.message_id):
                         self.removed += count
                         yield
-                elif holder.name == self._work_queue:
-                    yield from self._remove_from(queued_entries(holder, self._encoded_id))
+                elif holder is work:
+                    yield from self._remove_from(queued_entries(holder, text))
                 else:
-                    yield from self._remove_from(staged_entries(holder, self._encoded_id))
+                    yield from self._remove_from(staged_entries(holder, text))
                 yield
 
     @contextmanager
@@ -85,16 +86,16 @@ class _Search(QueueListener):
     def on_remove(self, entry: Entry) -> None:
         """Ignore an entry that has left its queue."""
 
-    def _matches(self, entry: Entry) -> bool:
-        properties = entry.message.properties
-        if properties.encoded and self._encoded_id not in properties.encoded:
-            return False  # avoids decoding
-        return for_reading(properties).message_id == self._message_id
+    def _is_retry(self, entry: Entry) -> bool:
+        headers = for_reading(entry.message.properties).headers or {}
+        is_copy = headers.get(ORIGINAL_QUEUE) == self._parts.name
+        return is_copy or entry.queue in self._parts.retry_queues
 
     def _remove_from(self, entries: Iterable[Sequence[Entry]]) -> Steps[None]:
         for batch in entries:
             for entry in filter(self._matches, batch):
-                self._remove(entry)
+                if not (self.may_run and self._is_retry(entry)):
+                    self._remove(entry)
             yield
 
     def _remove(self, entry: Entry) -> None:

@@ -1,165 +1,131 @@
-"""Lists a work queue's delayed jobs page by page, earliest due time first.
+"""Lists a work queue's jobs page by page, one state after the other.
 
-A timer exchange is already in that order. A stage queue is not, because its jobs have different
-stages ahead of them, so each page reads all of it and keeps the earliest jobs.
+`delayed` merges the delayed jobs by due time. The jobs in any other state are a range of a queue's
+entries, or of each retry queue's, so a page reads only its own jobs.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
-from dataclasses import dataclass
-from functools import lru_cache
-from itertools import islice
+from collections.abc import Iterator
+from itertools import islice, takewhile
 from typing import NamedTuple
 
-from sortedcontainers import SortedDict
-
-from ....common.worker_headers import DELAY_ROUTE, DUE, STAGES
+from ....common.job_requests import STATES, JobRequest, JobState
 from ....model.contents import Peek, PeekedMessage
-from ....model.exchanges import DelayedExchange
-from ....model.jobs import STAGE_ORDER
-from ....model.message import Message
+from ....model.jobs import JobQueue
 from ....model.message_size import encoded_size
-from ....model.queues import BaseQueue
-from ....model.queues.browsing import find
-from ....model.vhost import VHost
+from ....model.queues import BaseQueue, Entry
+from ....model.queues.browsing import DELAYED, HELD, UNACKED, BrowsedEntry, Cursor, browse
 from ....wire.amqp.encoded_properties import for_reading
-from .scanning import Steps, find_places, staged_entries
+from .delayed import MAX_PAGE_BYTES, DelayedJobPage, Mark
+from .scanning import Steps
 
-MAX_PAGE_BYTES = 2 << 20
-"""The maximum size of a page that has more than one job."""
-KEYS_PER_STEP = 1024
-MARK = re.compile(r"(-?[0-9]{1,18})\." * 5 + "(.+)", re.DOTALL)
-
-
-class Position(NamedTuple):
-    """A job's position in the list. It only increases when the job moves to its next stage."""
-
-    due: int
-    """On the broker's timer clock. 0 for a job that only waits for room in its work queue."""
-    stage_order: int
-    holder: str
-    number: int
+JOBS_PER_STEP = 128
+POSITION = re.compile(
+    rf"({'|'.join(STATES[1:])})\.(-?[0-9]{{1,18}})\.([0-9]{{1,18}})\.(.+)", re.DOTALL
+)
+"""A `next` value that lies beyond the delayed jobs: a state, a `Cursor` and a queue name."""
 
 
-@dataclass(slots=True)
-class Mark:
-    """The start of a page."""
+class _Range(NamedTuple):
+    """The entries of one queue whose jobs have the same state."""
 
-    position: Position
-    wall_offset: int
-    """The wall clock minus the timer clock. All pages use one value, so that they are in order."""
-    lookback: int = 0
-    """The longest time in stages that was found to follow a job's time in a timer exchange.
+    state: JobState
+    queue: BaseQueue
+    first_rank: int
+    last_rank: int
 
-    Earlier releases split delays of more than 49 days in this way.
+
+def list_jobs(parts: JobQueue, request: JobRequest) -> Steps[Peek]:
+    """Read a page of jobs. Raises `ValueError` if `request.after` is invalid.
+
+    A short list is read in one step, so that it cannot miss a job that changes its state.
     """
-
-    @classmethod
-    def parse(cls, vhost: VHost, text: str | None) -> Mark:
-        """Parse a `Peek.next` value. Raises `ValueError` if it is invalid."""
-        if text is None:
-            return cls(Position(0, 0, "", 0), vhost.wall_clock() - vhost.now())
-        if (found := MARK.fullmatch(str(text))) is None:
-            raise ValueError(f"after must be the `next` value of a page, not {text!r:.100}")
-        wall_offset, lookback, due, stage_order, number = map(int, found.groups()[:5])
-        return cls(Position(due, stage_order, found[6], number), wall_offset, lookback)
-
-    def __str__(self) -> str:
-        due, stage_order, holder, number = self.position
-        return f"{self.wall_offset}.{self.lookback}.{due}.{stage_order}.{number}.{holder}"
+    counts, page = parts.counts(), _Page(parts, request)
+    is_short = sum(counts[state] for state in request.states) <= JOBS_PER_STEP
+    for _ in page.read():
+        if not is_short:
+            yield
+    return page.result
 
 
-class JobPage:
-    """A builder for one page of delayed jobs."""
+class _Page:
+    """A builder for one page of jobs."""
 
-    def __init__(self, vhost: VHost, start: Mark, count: int) -> None:
-        self._vhost, self._start, self._count = vhost, start, count
-        self._jobs: SortedDict[Position, tuple[Message, int]] = SortedDict()
-        """The earliest jobs so far, with their sizes."""
-        self._size = self._scanned = 0
-        self._end: Position | None = None
-        """The position of the earliest job that did not fit."""
-        self._lookback = start.lookback
+    def __init__(self, parts: JobQueue, request: JobRequest) -> None:
+        self.result = Peek()
+        self._parts, self._vhost, self._request = parts, parts.vhost, request
+        self._size = 0
 
-    def read(self, queue: str) -> Steps[Peek]:
-        """Read the page for a work queue."""
-        for _, stage, holder in (yield from find_places(self._vhost, queue)):
-            if stage is None:
-                continue
-            if isinstance(holder, DelayedExchange):
-                yield from self._read_timer(holder, stage)
-            else:
-                yield from self._read_stage(holder, stage)
-        messages = yield from self._describe_jobs()
-        if self._end is None:
-            return Peek(messages, None, self._scanned)
-        following = Mark(self._end, self._start.wall_offset, self._lookback)
-        return Peek(messages, str(following), self._scanned)
+    def read(self) -> Steps[None]:
+        request = self._request
+        position = POSITION.fullmatch(str(request.after))
+        if position is None:
+            start = Mark.parse(self._vhost, request.after)
+            if "delayed" in request.states:
+                self.result = yield from DelayedJobPage(self._parts, start, request.count).read()
+                self._size = sum(each.size for each in self.result.messages)
+        for each in self._ranges():
+            since = Cursor(each.first_rank, 0)
+            if position is not None:
+                state, rank, number, name = position.groups()
+                here = STATES.index(each.state), each.queue.name
+                if here < (STATES.index(state), name):
+                    continue
+                if here == (STATES.index(state), name):
+                    since = max(since, Cursor(int(rank), int(number)))
+            yield from self._read_range(each, since)
 
-    def _read_timer(self, timer: DelayedExchange, stage: str) -> Steps[None]:
-        start, lookback, order = self._start.position, self._start.lookback, STAGE_ORDER[stage]
-        resumes_here = start.holder == timer.name and not lookback
-        since = start.due - lookback, start.number if resumes_here else 0
-        while keys := list(islice(timer.schedule.keys_from(since), KEYS_PER_STEP)):
-            for due, arrival in keys:
-                yield
-                if self._end is not None and (due, order, timer.name, arrival) >= self._end:
+    def _ranges(self) -> Iterator[_Range]:
+        """Yield the selected ranges, ordered by state and queue name."""
+        work, dead, ranges = self._parts.work, self._parts.dead, []
+        if work is not None:
+            ranges += [
+                _Range("ready", work, UNACKED + 1, DELAYED - 1),
+                _Range("running", work, UNACKED, UNACKED),
+                _Range("retrying", work, DELAYED, DELAYED),
+            ]
+        ranges += [_Range("retrying", each, UNACKED, HELD) for each in self._parts.retry_queues]
+        if dead is not None:
+            ranges.append(_Range("failed", dead, UNACKED + 1, DELAYED - 1))
+        return (each for each in ranges if each.state in self._request.states)
+
+    def _read_range(self, source: _Range, since: Cursor) -> Steps[None]:
+        page, queue = self.result, source.queue
+        while page.next is None and not queue.deleted:
+            found = browse(queue, since, JOBS_PER_STEP, self._unacked(source.state))
+            in_range = takewhile(lambda seen: seen.cursor.rank <= source.last_rank, found)
+            before = since
+            for seen in islice(in_range, JOBS_PER_STEP):
+                if len(page.messages) >= self._request.count or self._size >= MAX_PAGE_BYTES:
+                    page.next = "{}.{}.{}.{}".format(source.state, *seen.cursor, queue.name)
                     return
-                if (message := timer.schedule.get(arrival)) is not None:
-                    rest = _time_after(stage, message.routing_key)
-                    self._lookback = max(self._lookback, rest)
-                    self._add(Position(due + rest, order, timer.name, arrival), message)
-                since = due, arrival + 1
-
-    def _read_stage(self, queue: BaseQueue, stage: str) -> Steps[None]:
-        for batch in staged_entries(queue):
-            now = self._vhost.now()
-            for entry in batch:
-                message = queue.original_message(entry)
-                leaves = now if entry.expires is None else entry.expires
-                due = 0 if stage == DUE else leaves + _time_after(stage, message.routing_key)
-                self._add(Position(due, STAGE_ORDER[stage], queue.name, entry.seq), message)
+                self._add(source.state, seen)
+                since = seen.cursor.successor
+            if since == before:
+                return
             yield
 
-    def _add(self, position: Position, message: Message) -> None:
-        self._scanned += 1
-        if position < self._start.position or (self._end is not None and position >= self._end):
-            return
-        jobs, size = self._jobs, encoded_size(message)
-        jobs[position] = message, size
-        self._size += size
-        while len(jobs) > self._count or (self._size > MAX_PAGE_BYTES and len(jobs) > 1):
-            self._end, (_, size) = jobs.popitem()
-            self._size -= size
+    def _unacked(self, state: JobState) -> Iterator[Entry]:
+        """Yield the entries to list as `UNACKED`. Expired ones are, while the disk is full."""
+        postponed = {entry for entry, _ in self._vhost.dead_letters.postponed}
+        if state == "running":
+            yield from (each for each in self._vhost.unacked_entries() if each not in postponed)
+        else:
+            yield from postponed
 
-    def _describe_jobs(self) -> Steps[list[PeekedMessage]]:
-        """Describe each job once, even if it was found again after moving to its next stage."""
-        later: Counter[str | None] = Counter()
-        described: list[PeekedMessage] = []
-        now = self._vhost.now()
-        while self._jobs:
-            position, (message, _) = self._jobs.popitem()
-            properties = for_reading(message.properties)
-            later[properties.message_id] += 1
-            if later[properties.message_id] == 1 or not self._has_left(position):
-                due, body = position.due or now, message.body
-                described.append(PeekedMessage(
-                    position.number, "delayed", message.exchange, message.routing_key, properties,
-                    body, len(body), due_in=due - now, due_at=due + self._start.wall_offset,
-                ))  # fmt: skip
-            yield
-        return described[::-1]
-
-    def _has_left(self, position: Position) -> bool:
-        queue = self._vhost.queues.get(position.holder)
-        return queue is not None and find(queue, position.number) is None
-
-
-@lru_cache(maxsize=1024)
-def _time_after(stage: str, route: str) -> int:
-    """Return the milliseconds that a job spends in the stages of its route after `stage`."""
-    if not DELAY_ROUTE.fullmatch(route):
-        return 0
-    return sum(STAGES.get(each, 0) for each in f".{route}".partition(f".{stage}.")[2].split("."))
+    def _add(self, state: JobState, seen: BrowsedEntry) -> None:
+        entry, now = seen.entry, self._vhost.now()
+        message = entry.queue.original_message(entry)
+        due_in = due_at = None
+        if state == "retrying":
+            due_in = (seen.due or entry.expires or now) - now
+            due_at = self._vhost.wall_clock() + due_in
+        self.result.messages.append(PeekedMessage(
+            entry.seq, state, message.exchange, message.routing_key,
+            for_reading(message.properties), message.body, len(message.body), entry.redelivered,
+            due_in=due_in, due_at=due_at,
+        ))  # fmt: skip
+        self.result.scanned += 1
+        self._size += encoded_size(message)

@@ -1,4 +1,4 @@
-"""Finds a work queue's waiting places, and reads the entries of a queue, in small steps."""
+"""Reads the entries of a queue in small steps, and finds those with a message ID."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Generator, Iterator, Sequence
 from itertools import islice, takewhile
 from typing import TypeAlias, TypeVar
 
-from ....model.jobs import WaitingPlace, waiting_place
 from ....model.queues import BaseQueue, Entry, Queue, QuorumQueue
 from ....model.queues.browsing import (
     BEGINNING,
@@ -16,25 +15,26 @@ from ....model.queues.browsing import (
     last_number,
     search_ready,
 )
-from ....model.vhost import VHost
+from ....wire.amqp.encoded_properties import for_reading
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 BATCH_SIZE = 32
 """The number of messages read per step."""
-NAMES_PER_STEP = 1000
 
 
-def find_places(vhost: VHost, queue: str) -> Steps[list[WaitingPlace]]:
-    """Return a work queue's waiting places, in the order in which jobs pass through them."""
-    places: dict[str, WaitingPlace] = {}
-    for names in batches([*vhost.exchanges, *vhost.queues], NAMES_PER_STEP):
-        for name in names:
-            place = waiting_place(vhost, name) if name.startswith(queue) else None
-            if place is not None and place.work_queue == queue:
-                places[name] = place
-        yield
-    return sorted(places.values(), key=lambda place: (place.order, place.holder.name))
+class IdMatcher:
+    """A predicate for the entries that have a message ID."""
+
+    def __init__(self, message_id: str) -> None:
+        self.message_id, self.encoded = message_id, message_id.encode(errors="surrogatepass")
+
+    def __call__(self, entry: Entry) -> bool:
+        """Return whether an entry's message has the ID."""
+        properties = entry.message.properties
+        if properties.encoded and self.encoded not in properties.encoded:
+            return False  # avoids decoding
+        return for_reading(properties).message_id == self.message_id
 
 
 def batches(items: Sequence[T], size: int = BATCH_SIZE) -> Iterator[Sequence[T]]:

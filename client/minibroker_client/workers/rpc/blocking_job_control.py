@@ -1,0 +1,162 @@
+"""The blocking client's methods that list and change a queue's jobs."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Coroutine, Iterator
+from itertools import chain
+from typing import Any, TypeVar
+
+from minibroker.common.job_requests import JobState
+
+from ...queue import Queue
+from .job_control import J, JobControl, JobPages, States
+from .job_info import DelayedJob, JobInfo
+
+T = TypeVar("T")
+
+
+class BlockingJobControl:
+    """The part of `RpcClient` that sends job requests."""
+
+    @abstractmethod
+    def _run(self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
+        """Run an operation of the asyncio client, and wait for its result."""
+
+    def jobs(
+        self, queue: str | Queue, state: States = None, *, timeout: float | None = 30
+    ) -> Iterator[JobInfo]:
+        """Iterate over a queue's jobs: the delayed, ready, running, retrying and failed ones.
+
+        Jobs are fetched in pages. A list of more than 100 is not a snapshot, so a job that changes
+        its state meanwhile can be missing or appear twice.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            state: List only the jobs in this state, or in these states.
+            timeout: Maximum time to connect and to fetch one page, in seconds.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
+        """
+        return self._iterate(JobPages(JobInfo, queue, state, timeout))
+
+    def delayed_jobs(
+        self, queue: str | Queue, *, timeout: float | None = 30
+    ) -> Iterator[DelayedJob]:
+        """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
+
+        The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
+        Without a data directory, each page reads all delay queues, and a job can appear twice.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            timeout: Maximum time to connect and to fetch one page, in seconds.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+        """
+        return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
+
+    def job_counts(self, queue: str | Queue, *, timeout: float | None = 30) -> dict[JobState, int]:
+        """Return the number of a queue's jobs in each of the five states, without reading any job.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+        """
+        return self._run(lambda client: client.job_counts(queue, timeout=timeout))
+
+    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+        """Remove a job that is delayed, ready in its queue, or waiting for a retry.
+
+        If several jobs have this ID, all waiting ones are removed. The removal is stored before
+        this returns. The search reads all waiting jobs, which takes 3 to 7 seconds per million.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Returns:
+            `True` if the job was removed and will not run. `False` if no such job was waiting, or
+            if a consumer has a job with this ID. That job then keeps its retries.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user lacks the read permission for the queue.
+            TimeoutError: The timeout expired first. The job may still be removed.
+            ConnectionLost: The call was interrupted. The job may have been removed.
+        """
+        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
+
+    def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+        """Return a failed job to the end of its queue, where it gets all of its retries again.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Returns:
+            `True` once the change is stored. `False` if no failed job has this ID.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user may not read the queue and `QUEUE.dead`, or may not publish.
+            PreconditionFailed: The queue is full or missing, so the job remains failed.
+            ConnectionLost: The call was interrupted. The job may have been retried.
+        """
+        return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
+
+    def discard(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+        """Delete a failed job.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Returns:
+            `True` once the change is stored. `False` if no failed job has this ID.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user may not read the queue and `QUEUE.dead`.
+            ConnectionLost: The call was interrupted. The job may have been deleted.
+        """
+        return self._run(lambda client: client.discard(queue, message_id, timeout=timeout))
+
+    def purge(self, queue: str | Queue, state: States = None, *, timeout: float | None = 30) -> int:
+        """Delete all of a queue's waiting jobs: the delayed, ready and retrying ones.
+
+        Args:
+            queue: The queue that the jobs were sent to.
+            state: Delete the jobs in this state or these states instead, such as `"failed"`.
+                Running jobs cannot be purged.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Returns:
+            The number of deleted jobs, once the change is stored.
+
+        Raises:
+            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
+        """
+        return self._run(lambda client: client.purge(queue, state, timeout=timeout))
+
+    def _iterate(self, pages: JobPages[J]) -> Iterator[J]:
+        async def next_page(client: JobControl) -> list[J]:
+            return await pages.fetch(client._job_requests())
+
+        def later_jobs() -> Iterator[J]:
+            while pages.has_more:
+                yield from self._run(next_page)
+
+        return chain(self._run(next_page), later_jobs())  # the call raises, not the first `next`

@@ -1,0 +1,65 @@
+"""Retries and discards failed jobs, and purges the jobs in a state."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+
+from ....common.job_requests import JobState
+from ....errors import PreconditionFailed
+from ....model.jobs import JobQueue
+from ....model.queues import Queue
+from ....model.queues.restrictions import check_purge
+from ..move import Move
+from ..targets import MoveTarget, to_work_queue
+from .scanning import IdMatcher, Steps, queued_entries
+
+
+def retry_job(parts: JobQueue, message_id: str) -> Steps[int]:
+    """Move the failed jobs with an ID back to their work queue, and return their number.
+
+    Raises `PreconditionFailed` if the work queue cannot accept one.
+    """
+    return _move_failed(parts, message_id, partial(to_work_queue, parts.vhost, parts.name))
+
+
+def discard_job(parts: JobQueue, message_id: str) -> Steps[int]:
+    """Delete the failed jobs with an ID, and return their number."""
+    return _move_failed(parts, message_id, None)
+
+
+def _move_failed(parts: JobQueue, message_id: str, target: MoveTarget | None) -> Steps[int]:
+    count, matcher = 0, IdMatcher(message_id)
+    for batch in () if parts.dead is None else queued_entries(parts.dead, matcher.encoded):
+        for entry in filter(matcher, batch):
+            move = Move(parts.vhost, entry.queue, target, [entry.seq])
+            move.step()
+            count += move.moved.count
+            if target is not None and move.moved.left:
+                (reason,) = move.moved.left
+                raise PreconditionFailed(f"cannot retry job '{message_id}': {reason}")
+        yield
+    return count
+
+
+def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:
+    """Delete the jobs in some states, and return their number.
+
+    This is a single step, so no job can escape by changing its state. The work queue comes last,
+    because due jobs would fill the room in it.
+    """
+    count, work = 0, parts.work
+    if "ready" in states and work is not None:
+        check_purge(work)
+    if "delayed" in states:
+        count += sum(place.holder.purge() for place in parts.delays)
+    if "retrying" in states:
+        count += sum(queue.purge() for queue in parts.retry_queues)
+        for entry in parts.delayed_retries:
+            Move(parts.vhost, entry.queue, None, [entry.seq]).step()
+            count += 1
+    if "ready" in states and isinstance(work, Queue):
+        count += Queue.purge(work)  # a quorum queue's own method also removes its delayed retries
+    if "failed" in states and parts.dead is not None:
+        count += parts.dead.purge()
+    return count

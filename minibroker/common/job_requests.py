@@ -1,0 +1,84 @@
+"""The states of a job, and the requests with which a client lists and changes a queue's jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Literal, TypeAlias, get_args
+
+from .advice import list_choices
+from .worker_headers import (
+    ATTEMPTS,
+    EXCEPTION_MESSAGE,
+    EXCEPTION_TRACEBACK,
+    EXCEPTION_TYPE,
+    ORIGINAL_QUEUE,
+    RETRY_COUNT,
+)
+
+JobState: TypeAlias = Literal["delayed", "ready", "running", "retrying", "failed"]
+STATES: tuple[JobState, ...] = get_args(JobState)
+"""All states, in the order in which jobs are listed."""
+WAITING: tuple[JobState, ...] = "delayed", "ready", "retrying"
+Operation: TypeAlias = Literal["list", "count", "cancel", "retry", "discard", "purge"]
+
+
+@dataclass(slots=True)
+class JobRequest:
+    """An operation on the jobs of one work queue. Raises `ValueError` if it is invalid."""
+
+    operation: Operation
+    queue: str
+    message_id: str = ""
+    """The job to cancel, retry or discard."""
+    states: tuple[JobState, ...] = ()
+    """The states to list or purge."""
+    count: int = 0
+    """The maximum number of jobs to list."""
+    after: str | None = None
+    """The `next` value of the previous page."""
+
+    def __post_init__(self) -> None:
+        if self.operation not in get_args(Operation):
+            raise ValueError(f"unknown job operation {self.operation!r}")
+        if self.operation in {"retry", "discard"}:
+            self.states = ("failed",)
+        if self.operation == "purge" and "running" in self.states:
+            raise ValueError("running jobs cannot be purged, because a consumer has them")
+        if self.operation == "list" and self.count < 1:
+            raise ValueError(f"count must be at least 1, not {self.count}")
+
+
+def parse_states(state: object, default: tuple[JobState, ...]) -> tuple[JobState, ...]:
+    """Convert one state, several, or `None` for `default`, to a tuple in listing order."""
+    if state is None:
+        return default
+    given = list(state) if isinstance(state, Iterable) and not isinstance(state, str) else [state]
+    for each in given:
+        if each not in STATES:
+            raise ValueError(f"unknown job state {each!r:.50}{list_choices(str(each), STATES)}")
+    return tuple(each for each in STATES if each in given)
+
+
+@dataclass(slots=True)
+class Failures:
+    """The failed attempts of a job, as its worker has recorded them in the headers."""
+
+    attempts: int = 0
+    error: str | None = None
+    traceback: str | None = None
+
+    @classmethod
+    def read(cls, queue: str, state: str, headers: Mapping[str, object] | None) -> Failures:
+        """Read a job's headers, unless a handler has copied them from another queue's message."""
+        if not headers or headers.get(ORIGINAL_QUEUE) != queue:
+            return cls()
+        # A dead letter that is retried keeps `ATTEMPTS`, but gets all of its retries again.
+        attempts = headers.get(ATTEMPTS if state == "failed" else RETRY_COUNT)
+        parts = headers.get(EXCEPTION_TYPE), headers.get(EXCEPTION_MESSAGE)
+        trace = headers.get(EXCEPTION_TRACEBACK)
+        return cls(
+            max(int(attempts), 0) if isinstance(attempts, int) else 0,
+            ": ".join(str(each) for each in parts if each) or None,
+            trace if isinstance(trace, str) else None,
+        )

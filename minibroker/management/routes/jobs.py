@@ -1,0 +1,66 @@
+"""Endpoints to list, cancel, retry, discard and purge a work queue's jobs."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from functools import partial
+from typing import cast
+
+from ...common.job_requests import STATES, WAITING, Failures, JobRequest, Operation, parse_states
+from ...model.contents import JobResult, Peek
+from ...model.jobs import JobQueue, check_access
+from ..message_rows import RowFormat
+from ..request import ApiRequest, Resource
+from ..to_json import Row
+from .messages import page_range, page_row
+
+
+def _jobs(request: ApiRequest, state: str | None = None) -> object:
+    queue, shown = request.names["queue"], RowFormat.from_fields(request.body)
+    states = parse_states(state or request.body.fields.get("state"), STATES)
+    asked = page_range(request, shown)
+    listing = JobRequest("list", queue, states=states, count=asked["count"], after=asked["after"])
+    page = cast("Peek", _perform(request, listing))
+    result = page_row(page, shown, request.vhost())
+    for row, job in zip(cast("list[Row]", result["messages"]), page.messages, strict=True):
+        row.update(asdict(Failures.read(queue, job.state, job.properties.headers)))
+    with request.vhost().lock:
+        return result | {"counts": JobQueue.find(request.vhost(), queue).counts()}
+
+
+def _change_job(request: ApiRequest, operation: Operation, done: str) -> object:
+    request.body.ensure_keys("message_id")
+    change = JobRequest(operation, request.names["queue"], request.body.text("message_id"))
+    return {done: bool(_perform(request, change))}
+
+
+def _purge_jobs(request: ApiRequest) -> object:
+    states = parse_states(request.body.fields.get("state"), WAITING)
+    return {"count": _perform(request, JobRequest("purge", request.names["queue"], states=states))}
+
+
+def _perform(request: ApiRequest, job_request: JobRequest) -> JobResult:
+    """Check and carry out a request. A deleted queue is found as long as it still has jobs."""
+    vhost = request.vhost()
+    if job_request.queue not in vhost.queues:
+        with vhost.lock:
+            if not any(JobQueue.find(vhost, job_request.queue).counts().values()):
+                request.queue()  # raises
+    with request.channel() as channel:
+        check_access(channel.connection.access, job_request)
+    return request.broker.contents._run_job_request(job_request, vhost.name)
+
+
+def _change(operation: Operation, done: str) -> Resource:
+    handler = partial(_change_job, operation=operation, done=done)
+    return Resource(f"/queues/{{vhost}}/{{queue}}/{operation}", {"POST": handler})
+
+
+RESOURCES = (
+    Resource("/queues/{vhost}/{queue}/jobs", {"POST": _jobs}),
+    Resource("/queues/{vhost}/{queue}/delayed", {"POST": partial(_jobs, state="delayed")}),
+    Resource("/queues/{vhost}/{queue}/purge-jobs", {"POST": _purge_jobs}),
+    _change("cancel", "cancelled"),
+    _change("retry", "retried"),
+    _change("discard", "discarded"),
+)
