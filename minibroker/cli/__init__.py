@@ -42,9 +42,8 @@ GROUPS = {
         "status", "queues", "exchanges", "bindings", "connections", "channels", "consumers",
         "vhosts", "users", "permissions", "policies",
     ),
-    "work with messages": (
-        "tail", "peek", "get", "publish", "move", "copy", "requeue", "purge", "delayed", "cancel",
-    ),
+    "work with messages": ("tail", "peek", "get", "publish", "move", "copy", "requeue", "purge"),
+    "work with jobs": ("jobs", "delayed", "cancel", "retry", "discard"),
     "manage a broker": ("declare", "delete", "close", "definitions", "backup", "log"),
     "other tools": ("bridge", "record", "replay", "differential", "completion"),
 }  # fmt: skip

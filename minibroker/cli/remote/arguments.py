@@ -9,6 +9,7 @@ from datetime import datetime
 from functools import partial
 from typing import TypeAlias
 
+from ...common.job_requests import STATES
 from ...common.safe_text import safe_message
 from .. import count
 from .api import (
@@ -24,7 +25,7 @@ from .api import (
     is_backend_url,
 )
 from .completion import SHELLS, add_name, run_completion
-from .jobs import run_cancel, run_delayed
+from .jobs import run_change, run_delayed, run_jobs
 from .lists import LISTS, run_list, run_status
 from .messages import (
     run_delete_messages,
@@ -279,9 +280,27 @@ def _delayed(parser: ArgumentParser) -> None:
     )
 
 
-def _cancel(parser: ArgumentParser) -> None:
+def _jobs(parser: ArgumentParser) -> None:
+    _delayed(parser)
+    parser.add_argument(
+        "--state",
+        action="append",
+        choices=STATES,
+        metavar="STATE",
+        help=f"only jobs in this state (can be repeated): {', '.join(STATES)}",
+    )
+
+
+def _job(parser: ArgumentParser) -> None:
     _queue(parser)
-    parser.add_argument("message_id", metavar="ID", help="the message ID, as shown by `delayed`")
+    parser.add_argument("message_id", metavar="ID", help="the message ID, as shown by `jobs`")
+
+
+def _purge(parser: ArgumentParser) -> None:
+    _queue(parser)
+    parser.add_argument(
+        "--waiting", action="store_true", help="also delete a worker's delayed and retrying jobs"
+    )
 
 
 def _close(parser: ArgumentParser) -> None:
@@ -303,9 +322,12 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
     "move": (run_transfer, _move),
     "copy": (run_transfer, _move),
     "requeue": (run_requeue, _requeue),
-    "purge": (run_purge, _queue),
+    "purge": (run_purge, _purge),
+    "jobs": (run_jobs, _jobs),
     "delayed": (run_delayed, _delayed),
-    "cancel": (run_cancel, _cancel),
+    "cancel": (run_change, _job),
+    "retry": (run_change, _job),
+    "discard": (run_change, _job),
     "close": (run_close, _close),
 }
 """For each command, its implementation and the function that adds its arguments."""

@@ -1,4 +1,4 @@
-"""The commands that list and cancel a worker's jobs."""
+"""The commands that list and change a worker's jobs."""
 
 from __future__ import annotations
 
@@ -9,48 +9,92 @@ from typing import Any
 from ...common.safe_text import printable
 from ...common.unix_time import EPOCH
 from .api import Api, NotFound, RequestRejected
-from .text import print_json, table, terminal_width
+from .text import print_json, table, terminal_width, truncate
 
 PAGE_SIZE = 1000
+MAX_TEXT_WIDTH = 60
+NOT_FAILED = "queue {queue!r} has no failed job {job!r}"
+CHANGES = {
+    "cancel": ("cancelled", "job {job!r} is not waiting for queue {queue!r}, or a consumer has it"),
+    "retry": ("retried", NOT_FAILED),
+    "discard": ("discarded", NOT_FAILED),
+}
+"""For each command, the field of its response and the error if that is false."""
+
+
+def run_jobs(api: Api, options: Namespace) -> None:
+    """Print the counts of a queue's jobs by state, and the jobs."""
+    found = _list(api, options, "jobs", {"state": options.state})
+    if options.json:
+        print_json(found)
+        return
+    print(", ".join(f"{count} {state}" for state, count in found["counts"].items()))
+    titles = ["state", "message ID", "attempts", "due", "last error", "body"]
+    rows = [
+        [
+            job["state"], _id_of(job), job["attempts"], _due_time(job),
+            truncate(job["error"] or "", MAX_TEXT_WIDTH),
+            truncate(job["preview"] or "", MAX_TEXT_WIDTH),
+        ]
+        for job in found["messages"]
+    ]  # fmt: skip
+    _print_table(titles, rows, found["next"], None)  # fitting the terminal would cut the IDs
 
 
 def run_delayed(api: Api, options: Namespace) -> None:
     """Print a queue's delayed jobs, earliest first."""
-    body: dict[str, Any] = {"decode": "summary"} | ({} if options.json else {"truncate": 0})
+    found = _list(api, options, "delayed", {})
+    if options.json:
+        print_json({"messages": found["messages"], "next": found["next"]})
+    elif found["messages"]:
+        rows = [[_due_time(job), _id_of(job), job["preview"]] for job in found["messages"]]
+        _print_table(["due", "message ID", "body"], rows, found["next"], terminal_width())
+    else:
+        print("no delayed jobs")
+
+
+def run_change(api: Api, options: Namespace) -> int:
+    """Cancel, retry or discard a job. Return 1 if it is not in a state that allows that."""
+    done, obstacle = CHANGES[options.command]
+    found = _request(api, options, options.command, {"message_id": options.message_id})
+    if options.json:
+        print_json(found)
+    elif found[done]:
+        print(f"{done} job {printable(options.message_id)}")
+    else:
+        raise RequestRejected(obstacle.format(job=options.message_id, queue=options.name))
+    return 0 if found[done] else 1
+
+
+def purge_waiting_jobs(api: Api, options: Namespace) -> None:
+    """Delete a queue's delayed, ready and retrying jobs."""
+    found = _request(api, options, "purge-jobs", {})
+    if options.json:
+        print_json(found)
+    else:
+        print(f"purged the waiting jobs of queue {printable(options.name)}: {found['count']}")
+
+
+def _list(api: Api, options: Namespace, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
+    """Fetch pages until there are `--count` jobs, and return them as one page."""
+    body = fields | {"decode": "summary"} | ({} if options.json else {"truncate": 0})
     jobs: list[Any] = []
     after = None
     while True:
         count = min(options.count - len(jobs), PAGE_SIZE)
-        page = _request(api, options, "delayed", body | {"count": count, "after": after})
+        page = _request(api, options, verb, body | {"count": count, "after": after})
         jobs += page["messages"]
         if (after := page["next"]) is None or len(jobs) == options.count:
-            break
-    if options.json:
-        print_json({"messages": jobs, "next": after})
-        return
-    rows = [
-        [_local_time(each["due_at"]), dict(each["properties"]).get("message_id"), each["preview"]]
-        for each in jobs
-    ]
-    lines = table(["due", "message ID", "body"], rows, terminal_width())
-    print(*lines if jobs else ["no delayed jobs"], sep="\n")
-    if after is not None:
+            return {"counts": page.get("counts"), "messages": jobs, "next": after}
+
+
+def _print_table(
+    titles: list[str], rows: list[list[Any]], following: str | None, width: int | None
+) -> None:
+    if rows:
+        print(*table(titles, rows, width), sep="\n")
+    if following is not None:
         print("more jobs follow; raise --count to see them")
-
-
-def run_cancel(api: Api, options: Namespace) -> int:
-    """Cancel a job. Return 1 if it was not cancelled."""
-    found = _request(api, options, "cancel", {"message_id": options.message_id})
-    if options.json:
-        print_json(found)
-    elif found["cancelled"]:
-        print(f"cancelled job {printable(options.message_id)}")
-    else:
-        raise RequestRejected(
-            f"job {options.message_id!r} is not waiting for queue {options.name!r}, or a consumer "
-            "has it"
-        )
-    return 0 if found["cancelled"] else 1
 
 
 def _request(api: Api, options: Namespace, verb: str, body: dict[str, Any]) -> Any:
@@ -60,9 +104,15 @@ def _request(api: Api, options: Namespace, verb: str, body: dict[str, Any]) -> A
     except NotFound:
         api.get(*path)  # raises if the queue is missing
         raise RequestRejected(
-            f"{api.address} is RabbitMQ or an older MiniBroker, which cannot list or cancel jobs"
+            f"{api.address} is RabbitMQ or an older MiniBroker, which cannot list or change jobs"
         ) from None
 
 
-def _local_time(milliseconds: int) -> str:
-    return (EPOCH + timedelta(milliseconds=milliseconds)).astimezone().isoformat(" ", "seconds")
+def _id_of(job: Any) -> Any:
+    return dict(job["properties"]).get("message_id")
+
+
+def _due_time(job: Any) -> str:
+    if "due_at" not in job:
+        return ""
+    return (EPOCH + timedelta(milliseconds=job["due_at"])).astimezone().isoformat(" ", "seconds")

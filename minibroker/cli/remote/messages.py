@@ -16,6 +16,7 @@ from ...common.safe_text import printable
 from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotFound, RequestRejected
+from .jobs import purge_waiting_jobs
 from .message_body import read_body
 from .objects import json_pairs, string_pairs
 from .text import as_text, counts_by_queue, print_json, requeue_plan, table, terminal_width
@@ -230,7 +231,10 @@ def run_publish(api: Api, options: Namespace) -> int:
 
 
 def run_purge(api: Api, options: Namespace) -> None:
-    """Delete all ready messages from a queue."""
+    """Delete all ready messages from a queue, or all of its waiting jobs."""
+    if options.waiting:
+        purge_waiting_jobs(api, options)
+        return
     api.request("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
     print(f"purged queue {printable(options.name)}")
 

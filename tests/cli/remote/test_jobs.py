@@ -1,7 +1,8 @@
-"""The commands that list and cancel a worker's jobs."""
+"""The commands that list and change a worker's jobs."""
 
 import pytest
 
+from minibroker import Properties
 from minibroker_client import RpcClient
 
 from .conftest import Command
@@ -27,12 +28,37 @@ def test_delayed_jobs_are_counted_listed_and_cancelled(kind, request, tmp_path, 
     assert [each["payload"] for each in cli.json("delayed", "jobs")["messages"]] == ["later"]
 
 
+def test_jobs_are_listed_by_state_retried_discarded_and_purged(cli, broker):
+    failure = {"x-original-queue": "jobs", "x-attempts": 3, "x-exception-type": "OSError"}
+    with RpcClient(broker) as rpc:
+        ready = rpc.send("jobs", "now")
+        rpc.send("jobs", "later", delay=4096)
+        rpc.send("jobs.dead", 0, message_id="b")
+    broker.connect().channel().publish(
+        "", "jobs.dead", b"text", Properties(message_id="a", headers=failure)
+    )
+    counts, _, delayed, waiting, _, failed = cli("jobs", "jobs")
+    assert counts == "1 delayed, 1 ready, 0 running, 0 retrying, 2 failed"
+    assert (delayed.split()[0], waiting.split()) == ("delayed", ["ready", ready, "0", "now"])
+    assert failed.split() == ["failed", "a", "3", "OSError", "text"]
+    assert cli("retry", "jobs", "a") == ["retried job a"]
+    cli("discard", "jobs", "a", status=1)
+    assert "no failed job 'a'" in cli.errors
+    assert cli("purge", "jobs", "--waiting") == ["purged the waiting jobs of queue jobs: 3"]
+    assert cli.json("jobs", "jobs", "--state", "ready")["messages"] == []
+    assert cli("discard", "jobs", "b") == ["discarded job b"]
+    assert cli("jobs", "jobs") == ["0 delayed, 0 ready, 0 running, 0 retrying, 0 failed"]
+
+
 def test_read_permission_is_required(cli, broker):
     broker.connect().channel().declare_queue("jobs")
     broker.add_user("ann", ["management"], password="secret")
     broker.set_permissions("ann", read="")
     cli.url = cli.url.replace("guest:guest@", "").replace("//", "//ann:secret@")
-    for words in (["delayed", "jobs"], ["cancel", "jobs", "a"]):
+    for words in (
+        ["delayed", "jobs"], ["jobs", "jobs"], ["purge", "jobs", "--waiting"],
+        *([verb, "jobs", "a"] for verb in ("cancel", "retry", "discard")),
+    ):  # fmt: skip
         cli(*words, status=1)
         assert "refused" in cli.errors
 

@@ -35,6 +35,7 @@ UNSUPPORTED_FLAGS = {
     "until": ("--until", "it has no message history"),
     "numbers": ("--number", "its messages have no numbers; use --limit instead"),
     "unacked": ("--unacked", "only their consumer can read leased messages"),
+    "waiting": ("--waiting", "listing and changing jobs requires MiniBroker"),
 }
 """The flag and the reason, by the name of the parsed option."""
 
