@@ -2,9 +2,9 @@
 
 import { call, path } from "./api.js";
 import { charts, SAMPLES } from "./chart.js";
-import { DelayedJobs } from "./delayed_jobs.js";
 import { count, exchangeName, h, size, viewUrl } from "./dom.js";
 import { deadLetterTarget, FEATURE_COLUMNS, featureBadges, settingsOf, typeBadge } from "./features.js";
+import { Jobs } from "./jobs.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { Messages } from "./messages.js";
 import {
@@ -164,12 +164,12 @@ export const queue = {
     if (!found) return page.missing(queuePath(page.names), `Queue ${name} does not exist in virtual host ${vhost}.`);
     const stats = found.message_stats ?? {};
     page.state.messages ??= new Messages(page, vhost, name);
-    page.state.delayedJobs ??= new DelayedJobs(page, vhost, name);
+    page.state.jobs ??= new Jobs(page, vhost, name);
     page.state.messages.follow(JSON.stringify([found.messages, stats.publish, stats.deliver_get, stats.ack]));
     return [
       charts(found, stats),
       h("div", { key: "messages" }, page.state.messages.show(found.messages)),
-      h("div", { key: "delayed" }, page.state.delayedJobs.show(found)),
+      h("div", { key: "jobs" }, page.state.jobs.show(found)),
       h("div", { key: "consumers" }, consumersOf(found)),
       h(
         "div",
