@@ -64,12 +64,16 @@ def wait_until_admitted(
     if not (is_large or flow_control.blocked):
         return
     if journal is None:
-        flow_control.wait(timeout, lambda: channel.closed)
+        flow_control.wait(timeout, lambda: channel.closed, channel.connection)
         return
     route = _stored_route(channel, exchange, routing_key, properties)
     if route is None:
         if flow_control.applies_to_all:
-            flow_control.wait(timeout, lambda: channel.closed or not flow_control.applies_to_all)
+            flow_control.wait(
+                timeout,
+                lambda: channel.closed or not flow_control.applies_to_all,
+                channel.connection,
+            )
         return
     role = _role(channel, routing_key, properties, body_size)
 
@@ -84,7 +88,7 @@ def wait_until_admitted(
         return
     defers = channel.defers_publishes or (is_large and not channel.connection._is_local)
     if defers and flow_control.is_disk_full:
-        deferred = PublishDeferred(flow_control.detail)
+        deferred = PublishDeferred(flow_control.detail_for(channel.connection))
         deferred.size, deferred.recheck, deferred.is_from_job = size, recheck, bool(role)
         deferred.is_persistent = properties.delivery_mode == PERSISTENT
         raise deferred
@@ -93,7 +97,7 @@ def wait_until_admitted(
 
 def _wait(channel: Channel, role: int, timeout: float | None, recheck: Callable[[], bool]) -> None:
     try:
-        channel.flow_control.wait(timeout, recheck)
+        channel.flow_control.wait(timeout, recheck, channel.connection)
     except PublisherBlocked as error:
         if role == PRODUCER or not _is_only_full(channel):
             raise

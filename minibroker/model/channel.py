@@ -35,6 +35,7 @@ from .connection_prefetch import ConnectionPrefetch
 from .declare import check_name, normalize_name
 from .direct_reply import ReplyQueue, counts_as_routed
 from .events import Cancelled, ChannelClosed, Confirmed, Returned
+from .eviction import settle_evicted
 from .exchanges import ExchangeDeclaration
 from .global_prefetch import GlobalPrefetch
 from .journal import ChannelJournal
@@ -113,6 +114,7 @@ class Channel:
     __slots__ = (
         "_confirm_mode",
         "_dropped",
+        "_evicted",
         "_fast_path",
         "_first_tag_at_rebuild",
         "_gets",
@@ -191,6 +193,8 @@ class Channel:
         """Unacked entries by delivery tag, in ascending order."""
         self._first_tag_at_rebuild = 0
         """The lowest tag in `_unacked` when the dict was last rebuilt."""
+        self._evicted: dict[int, Consumer] = {}
+        """The deliveries that `drop_oldest` has taken, and that the bridge has yet to settle."""
         self._skipped_slots = 0
         """Empty dict slots skipped by searches since then; see `_compact_unacked`."""
         self.consumers: dict[str, Consumer] = {}
@@ -1120,7 +1124,8 @@ class Channel:
                     shared.unacked.discard(entry)
             entry = self._unacked.pop(tag, None)
             if entry is None:
-                raise self._unknown_tag_error(tag)
+                self._settle(tag, False, "ack")  # raises, unless the delivery was evicted
+                return
             queue = entry.queue
             queue.acked += 1
             if queue.observer is not None:
@@ -1204,7 +1209,11 @@ class Channel:
 
         Tags that are not unacked are ignored.
         """
+        tags = list(tags)
         credit.settle(self, tags, "unseen", requeue=True)
+        with self.lock:
+            for tag in self._evicted.keys() & tags:
+                settle_evicted(self, tag, multiple=False)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
         self._ensure_open()
@@ -1225,24 +1234,22 @@ class Channel:
             self._settle_and_resume(settlement)
         elif entries:
             self._transaction.settled.append(settlement)
+        if self._evicted:
+            settle_evicted(self, tag, multiple)
 
     def _resolve_tags(self, tag: int, multiple: bool) -> list[int]:
         """Return the unacked delivery tags that `tag` and `multiple` select."""
-        if not multiple:
-            if tag not in self._unacked:
-                raise self._unknown_tag_error(tag)
-            return [tag]
-        if not tag:
+        if multiple and not tag:
             return list(self._unacked)
-        if tag not in self._unacked:  # an error even if lower tags are unacked
-            raise self._unknown_tag_error(tag)
+        may_be_evicted = self.connection._is_bridge_source and 0 < tag <= self._last_tag
+        if tag not in self._unacked and not may_be_evicted:  # even if lower tags are unacked
+            raise PreconditionFailed(f"unknown delivery tag {tag}")
+        if not multiple:
+            return [tag] if tag in self._unacked else []
         tags = list(takewhile(partial(ge, tag), self._unacked))
-        self._compact_unacked(tags[0])
+        if tags:
+            self._compact_unacked(tags[0])
         return tags
-
-    def _unknown_tag_error(self, tag: int) -> Exception:
-        self._ensure_open()
-        return PreconditionFailed(f"unknown delivery tag {tag}")
 
     def _compact_unacked(self, first: int) -> None:
         """Rebuild the `_unacked` dict once searches skip too many empty slots before tag `first`.
@@ -1285,7 +1292,7 @@ class Channel:
 
     def _settle_group(self, entries: list[Entry], settlement: Settlement) -> None:
         queue, consumer = entries[0].queue, entries[-1].consumer
-        if queue.observer is not None:
+        if queue.observer is not None and settlement.cause != "maxlen":
             queue.observer.on_settle(entries, self, settlement)
         if type(queue) is QuorumQueue:
             queue.holders.on_settle(entries)
@@ -1570,13 +1577,13 @@ class Channel:
 
 
 def _remove_settled(queue: BaseQueue, entries: list[Entry], cause: str) -> None:
-    """Remove entries that were acked, or rejected without being requeued."""
+    """Remove entries that were acked, evicted, or rejected without being requeued."""
     if cause != "ack":
         for entry in entries:
             if queue.deleted:
                 queue.settle(entry)
             else:
-                queue.drop(entry, "rejected")
+                queue.drop(entry, "maxlen" if cause == "maxlen" else "rejected")
     elif (listener := queue.listener) is not None:
         for entry in entries:
             listener.on_remove(entry)

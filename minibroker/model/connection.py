@@ -97,6 +97,8 @@ class Connection:
         """Whether the client reports the role of each publish; see `common.jobs`."""
         self._probes_queues = False
         """Whether the client handles a rejected queue declaration as an ordinary answer."""
+        self._is_bridge_source = False
+        """Whether a bridge consumes here. `drop_oldest` may then drop the unacked deliveries."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
         self._delivery_index = DeliveryIndex(_index_key, enabled=False)

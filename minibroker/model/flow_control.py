@@ -14,6 +14,8 @@ from ..errors import PublisherBlocked, PublisherRefused
 if TYPE_CHECKING:
     from threading import Condition
 
+    from .connection import Connection
+
 MEMORY = "memory"
 DISK = "disk"
 LOG_BEHIND = "log"
@@ -66,6 +68,8 @@ class FlowControl:
         self.blocked = self.should_wait = self.blocks_all = False
         self.watermarks: dict[str, int] = {}
         """The limits that an operator has set at run time, in bytes, by reason."""
+        self.explain_space: Callable[[Connection | None], list[str]] = lambda _: []
+        """Says what fills a full data directory, as far as a connection may know that."""
         self._stored_only: set[str] = set()
         self._permanent: set[str] = set()
         """The reasons that will not clear by themselves."""
@@ -137,7 +141,12 @@ class FlowControl:
             except Exception as error:  # noqa: BLE001 -- reported below
                 self._on_error("resuming a blocked publisher", error)
 
-    def wait(self, timeout: float | None, is_cancelled: Callable[[], bool]) -> None:
+    def wait(
+        self,
+        timeout: float | None,
+        is_cancelled: Callable[[], bool],
+        client: Connection | None = None,
+    ) -> None:
         """Block until publishing may resume or `is_cancelled`, which is checked first, is true.
 
         Raises:
@@ -153,10 +162,10 @@ class FlowControl:
         if not self._unblocked.wait_for(lambda: is_cancelled() or not self.should_wait, seconds):
             waited = seconds and round(seconds, 3)
             raise PublisherBlocked(
-                f"{self.detail}; publishing was still blocked after {waited} seconds"
+                f"{self.detail_for(client)}; publishing was still blocked after {waited} seconds"
             )
         if self.blocked and not self.should_wait and not is_cancelled():
-            raise PublisherRefused(self.detail)
+            raise PublisherRefused(self.detail_for(client))
 
     def interrupt(self) -> None:
         """Make the waiting publishers recheck their conditions."""
@@ -182,7 +191,12 @@ class FlowControl:
     @property
     def detail(self) -> str:
         """A full description of why publishers are blocked."""
-        details = "; ".join(detail() for detail in self._reasons.values())
+        return self.detail_for(None)
+
+    def detail_for(self, client: Connection | None) -> str:
+        """Return `detail` without the queues that a client may not access."""
+        reasons = [detail() for detail in self._reasons.values()]
+        details = "; ".join(reasons + self.explain_space(client))
         return f"{self.blocked_reason}: {details}" if self.blocked_reason else details
 
     def _check(self) -> None:

@@ -30,7 +30,7 @@ class Settlement:
 
     entries: list[Entry]
     cause: str
-    """`ack`, `nack` or `reject`; or `recover`, `lost` or `unseen`, which always requeue."""
+    """`ack`, `nack`, `reject` or `maxlen`; or `recover`, `lost` or `unseen`, which requeue."""
     requeue: bool = False
     in_batches: bool = False
     """Whether to use the backlog even for few entries, because they are part of a

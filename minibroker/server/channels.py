@@ -465,7 +465,7 @@ class MethodConnection(ServerConnection):
         if "connection.blocked" not in self.capabilities:
             return False
         if self.accepts_detail and self.flow_control.is_disk_full:
-            reason = self.flow_control.detail
+            reason = self.flow_control.detail_for(self.model)
             if self.parked or (self.deferred is not None and self.deferred[1].is_from_job):
                 reason = f"{reason}; {JOBS_ARE_BLOCKED}"
             reason = reason.encode(errors="replace")[:MAX_REASON].decode(errors="ignore")

@@ -32,6 +32,7 @@ from ..wire.amqp.constants import (
 )
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
+from ..wire.native import BRIDGE_SOURCE
 from .heartbeats import Heartbeats
 from .incomplete import MAX_BLOCKED_SHARE, IncompleteMessages
 from .login import Authenticator
@@ -316,6 +317,7 @@ class ServerConnection(AbstractServerConnection):
         library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
         model.name = f"{model.name} ({properties.get('connection_name') or library})".lstrip()
         model._address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
+        model._is_bridge_source = properties.get(BRIDGE_SOURCE) is True
         if isinstance(announced := properties.get("capabilities"), dict):
             model.waives_default_timeout = announced.get(NO_DEFAULT_CONSUMER_TIMEOUT) is True
             model._marks_jobs = announced.get(MARKS_JOBS) is True

@@ -203,4 +203,4 @@ def _positions_of(queue: BaseQueue) -> Iterator[int]:
         else:
             yield queue.original_message(piece).position
     if isinstance(queue, QuorumQueue):
-        yield from (queue.original_message(entry).position for entry in queue.delayed)
+        yield from (queue.original_message(entry).position for entry in queue.withheld_entries())

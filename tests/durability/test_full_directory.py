@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -555,14 +556,14 @@ def publish_with_asyncio(url):
         publish_in_transaction, flush_outbox, send, send_with_delay, call, publish_with_asyncio,
     ],
 )  # fmt: skip
-def test_blocked_call_names_the_limit(full, blocked_call):
+def test_blocked_call_names_the_limit_and_the_largest_queue(full, blocked_call):
     def error():
         with pytest.raises((exceptions.PublisherBlocked, TimeoutError)) as raised:
             blocked_call(full.url)
         return str(raised.value)
 
     # On a busy machine, the timeout can expire before the broker has answered at all.
-    wait_until(lambda: "disk_limit of 1000000" in error())
+    wait_until(lambda: re.search("disk_limit of 1000000.*'ballast' holds.*to drop_oldest", error()))
 
 
 @pytest.mark.integration

@@ -30,7 +30,7 @@ from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
 from ..transport.property_records import to_field_table
 from .declaring import declare
-from .extensions import Abortable, NackReasons, SendBudget, extension_of
+from .extensions import Abortable, BridgeSource, NackReasons, SendBudget, extension_of
 from .link import BridgeLink
 from .locations import parameters_of
 from .loops import reject_self_loop
@@ -247,8 +247,8 @@ class End(ABC):
         return self.raw
 
 
-def _uses_native_protocol(where: Parameters) -> bool:
-    return where.is_shared_directory or family_of(where.transport) == "minibroker"
+def _has_client_properties(where: Parameters) -> bool:
+    return where.is_shared_directory or family_of(where.transport) in {"minibroker", "amqp"}
 
 
 class SourceEnd(End):
@@ -258,7 +258,7 @@ class SourceEnd(End):
 
     def __init__(self, link: BridgeLink) -> None:
         super().__init__(link, link._source_connection())
-        if any(map(_uses_native_protocol, parameters_of(self.connection))):
+        if any(map(_has_client_properties, parameters_of(self.connection))):
             options = self.connection.transport_options
             properties = options.get("client_properties", {})
             options["client_properties"] = {**properties, BRIDGE_SOURCE: True}
@@ -293,6 +293,8 @@ class SourceEnd(End):
         self._cancelled = self.unread = False
         self._consumer = None
         self._send_budget = extension_of(transport, SendBudget)
+        if (in_process := extension_of(transport, BridgeSource)) is not None:
+            in_process.mark_bridge_source()
         capabilities = self.connection.capabilities
         # Queries use a separate channel, because an error closes the channel.
         self._query_channel = transport.channel(Listener())

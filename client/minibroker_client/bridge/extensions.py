@@ -35,6 +35,14 @@ class SendBudget(Protocol):
 
 
 @runtime_checkable
+class BridgeSource(Protocol):
+    """A connection to an in-process broker, which has no client properties to identify a bridge."""
+
+    def mark_bridge_source(self) -> None:
+        """Let `drop_oldest` drop the deliveries that this connection has not acked."""
+
+
+@runtime_checkable
 class WakeCallbacks(Protocol):
     """A connection to an in-process broker, which reports its input through a callback."""
 

@@ -214,6 +214,10 @@ class MemoryConnection(ModelConnection):
         except MiniBrokerError as error:
             raise self.handle_error(error, "basic.publish") from error
 
+    def mark_bridge_source(self) -> None:
+        """Let `drop_oldest` drop the deliveries that this connection has not acked."""
+        self.inner._is_bridge_source = True
+
     def refill_send_budget(self, room: int) -> None:
         """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
         with self.inner.vhost.lock:

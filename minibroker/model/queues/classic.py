@@ -464,22 +464,6 @@ class Queue(BaseQueue):
         if self.expiring:
             self._expire(self.vhost.now(), self.vhost.work_batch_size)
 
-    def drop_oldest(self) -> None:
-        """Drop the oldest ready entry, whatever its priority, as overflow.
-
-        Raises `InternalError` if the log cannot be read.
-        """
-        entry = self.ready.take_oldest()
-        if entry is None:
-            return
-        self.saturated_at_seq = BACKLOG_SEEN
-        if self.tracks_bytes:
-            self.ready_bytes -= len(entry.message.body)
-        self._schedule_head_timer()
-        self.drop(entry, "maxlen")
-        if self.is_awaited:
-            self._offer_room()
-
     def _take_overflow(self) -> list[Entry]:
         """Remove and return a batch of entries from the head that exceed the length limits."""
         taken: list[Entry] = []

@@ -37,7 +37,7 @@ IN_MEMORY_BYTES = 512 << 10
 """The approximate size of the messages kept in memory at each end, in bytes."""
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
 class Page:
     """Consecutive entries of one queue whose messages are in one log segment.
 

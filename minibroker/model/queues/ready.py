@@ -72,10 +72,6 @@ class Fifo:
         """Return the entry that has been in the queue for the longest time, which is the head."""
         return self.head()
 
-    def take_oldest(self) -> Entry | None:
-        """Remove and return the `oldest` entry, or return None if there is none."""
-        return self.take()
-
     def requeue(self, entry: Entry) -> None:
         """Put a delivered entry back at its original position."""
         self.requeued[entry.seq] = entry
@@ -240,18 +236,6 @@ class PriorityLevels:
         """Return the entry that has been in the queue for the longest time, at any priority."""
         heads = (level.head() for _, level in self._all_levels())
         return min(filter(None, heads), key=_number, default=None)
-
-    def take_oldest(self) -> Entry | None:
-        """Remove and return the `oldest` entry, or return None if there is none."""
-        oldest = self.oldest()
-        for priority, level in self._all_levels():
-            if level.head() is oldest:
-                level.take()
-                if not level and level is not self.requeued:
-                    del self.levels[-priority]
-                self.size -= 1
-                break
-        return oldest
 
     def requeue(self, entry: Entry) -> None:
         """Put a delivered entry back at its original position, or ahead of all levels."""

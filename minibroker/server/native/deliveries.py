@@ -203,4 +203,6 @@ def _is_still_deliverable(entry: Entry) -> bool:
     consumer = entry.consumer
     if consumer is None or consumer.channel.closed:
         return False
+    if consumer.channel.connection._is_bridge_source:  # it expects all tags, even evicted ones
+        return True
     return consumer.no_ack or consumer.channel._unacked.get(entry.tag) is entry

@@ -247,11 +247,11 @@ class Compactor:
         while (self.space.must_drop or self._rewrite is not None) and self._rewrite_step():
             pass
         self.writer.check_space()
-        segment = self.dropper.drop_round() if self.dropper.is_needed else None
-        if segment is not None:
+        segments = self.dropper.drop_round() if self.dropper.is_needed else []
+        for segment in segments:
             self._reclaim(segment)
         self.writer.check_space()
-        return segment is not None
+        return bool(segments)
 
     def _reclaim(self, segment: Segment) -> None:
         """Free a segment's unused space, even if other queues keep most of the segment live."""

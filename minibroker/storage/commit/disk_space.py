@@ -11,12 +11,14 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ...errors import PublisherRefused
+from ...model.connection import Connection
 from ..journal.journal import MAX_BATCH_BYTES, Journal
 from ..journal.opening import OpenedLog
 from ..segments.log import MAX_PREALLOCATION
 from ..segments.reserve import BLOCK, DiskReserve, FilesWithReserve
 from ..segments.space import Sizes, capacity_of, free_space
 from .options import NO_LIMITS, DiskLimits, DurabilityOptions
+from .usage import Holder, describe_holder, is_visible, largest_holder
 
 UNLIMITED = 1 << 62
 CHECK_INTERVAL, FULL_CHECK_INTERVAL = 1.0, 0.2
@@ -63,6 +65,11 @@ class DiskSpace:
         """The reason why the directory is full, or `None` if it is not."""
         self.drop_obstacle = ""
         """The reason why the `drop_oldest` queues cannot free any space, if they cannot."""
+        self._is_at_limit = False
+        self._holder: tuple[Holder, int] | None = None
+        """The result of `largest_holder`, which each blocked publisher requests."""
+        self._holder_expires = 0.0
+        journal.clock.model.flow_control.explain_space = self.explain
         self.commit_at = UNLIMITED
         """The log position from which a direct write must measure, and commit if space is short."""
         self._measure_at = 0, 0.0
@@ -144,13 +151,13 @@ class DiskSpace:
         room = min(free, above_free, below_size)
         if self.shortage is None:
             self._set_job_allowance()
+            self._holder_expires = 0.0
         claimed = self._claimed
+        self._is_at_limit = below_size <= claimed
         if not self.reserve.allocated:
             self.shortage = f"the disk is full: {self.reserve.error}"
-        elif below_size <= claimed:
+        elif self._is_at_limit:
             self.shortage = f"the data directory has reached its disk_limit of {limits.size} bytes"
-            if self.drop_obstacle:
-                self.shortage += f", and drop_oldest cannot help: {self.drop_obstacle}"
         elif above_free <= claimed:
             self.shortage = f"the free space has reached the disk_free_limit of {limits.free} bytes"
         elif free < claimed:
@@ -168,6 +175,21 @@ class DiskSpace:
         log.max_preallocation = min(max(room // 4, least // 4), MAX_PREALLOCATION)
         pending = self._journal.size + COPY_OVERHEAD * len(self._journal.items)
         self._copy_budget = free + self.reserve.held - self._reserve_for_backlog // 2 - pending
+
+    def explain(self, client: Connection | None) -> list[str]:
+        """Say what fills the directory, most useful part first. Requires the broker lock."""
+        if self.shortage is None:
+            return []
+        if (now := self._now()) >= self._holder_expires:
+            self._holder = largest_holder(self._journal.clock.model)
+            self._holder_expires = now + CHECK_INTERVAL
+        parts: list[str] = []
+        if self._holder is not None and is_visible(self._holder[0], client):
+            named = self.limits.drop_oldest if self._is_at_limit else None
+            parts.append(describe_holder(*self._holder, named))
+        if self._is_at_limit and self.drop_obstacle:
+            parts.append(f"drop_oldest cannot help: {self.drop_obstacle}")
+        return parts
 
     def admit_copy(self, size: int) -> bool:
         """Return whether a stored message can be written again without endangering acks.

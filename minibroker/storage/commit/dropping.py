@@ -1,34 +1,40 @@
 """Drops the oldest messages of the `drop_oldest` queues when the directory nears its size limit.
 
-Space is reclaimed a segment at a time, so each round drops the messages of one segment, and the
-compactor then deletes or rewrites it. See "Full disks" in docs/design/storage.md.
+Space is reclaimed a segment at a time, so each round drops about one segment's worth of messages,
+and the compactor then deletes or rewrites their segments. See "Full disks" in
+docs/design/storage.md.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
 from ...common.time_slices import run_in_slices
-from ...model.queues import BaseQueue, Queue
-from ...model.queues.paged import Page
+from ...common.worker_headers import DEAD_SUFFIX
+from ...model.eviction import as_job_of, evict
+from ...model.queues import BaseQueue, Entry
 from ..segments.segment import Segment
+from .drop_order import Backlog, RetryFinder
+from .usage import describe_holder, largest_holder, stored_size
 from .writer import LogWriter, logger
 
 LOG_INTERVAL = 60.0
 """The minimum time between two warnings about drops, and between two about obstacles."""
 BATCH_BYTES = 16 << 10
 """The bytes that a queue drops before its dead-letter targets are checked again."""
+MIN_READ_BYTES = 16 << 20
+"""The bytes that a round may always read to find retries. Commits wait in the meantime."""
 
 
 @dataclass(slots=True)
 class _Round:
-    segment: Segment
     bytes_left: int
-    dropped: int = 0
+    freed: Counter[Segment] = field(default_factory=Counter[Segment])
+    """The bytes of the dropped messages in each segment."""
 
 
 class Dropper:
@@ -36,6 +42,7 @@ class Dropper:
 
     def __init__(self, writer: LogWriter) -> None:
         self._writer, self._log, self._space = writer, writer.log, writer.space
+        self._retries = RetryFinder()
         self._unlogged: Counter[str] = Counter()
         self._drops_logged_at = self._obstacle_logged_at = -inf
         self._served = 0
@@ -57,19 +64,62 @@ class Dropper:
             vhosts = self._writer.model.vhosts.values()
             return sum(each.published for vhost in vhosts for each in vhost.exchanges.values())
 
-    def drop_round(self) -> Segment | None:
-        """Drop messages from the oldest segment that has any, and return it, or else `None`."""
+    def drop_round(self) -> list[Segment]:
+        """Drop the oldest messages, and return the segments in which that has freed the most."""
         with self._writer.lock:
-            queues, segment = self._choose()
+            positions, segment = self._choose()
         if segment is None:
-            return None
+            return []
         # A segment from before the limit was set can be much larger than the others.
-        current = _Round(segment, max(self._space.live_excess, self._log.segment_size))
-        for queue in queues:
-            run_in_slices(self._writer.lock, partial(self._drop_batch, queue, current))
-        if self._writer.now() >= self._drops_logged_at + LOG_INTERVAL:
+        current = _Round(max(self._space.live_excess, self._log.segment_size))
+        self._retries.readable_bytes = max(MIN_READ_BYTES, 4 * self._log.segment_size)
+        for backlog, entries in self._in_drop_order(positions, segment):
+            steps = self._drop(backlog.work_queue, entries, current)
+            run_in_slices(self._writer.lock, partial(next, steps, False))
+        if self._unlogged and self._writer.now() >= self._drops_logged_at + LOG_INTERVAL:
             self.log_drops()
-        return segment if current.dropped else None
+            self._warn_about_dead_letters()
+        # A few scattered retries are not worth a rewrite each.
+        freed = current.freed
+        least = freed.total() / (2 * len(freed) or 1)
+        return [each for each, size in freed.items() if size >= least]
+
+    def _in_drop_order(
+        self, positions: dict[Backlog, int], segment: Segment
+    ) -> Iterator[tuple[Backlog, Iterator[Entry | None]]]:
+        """Yield the entries of the backlogs that begin in a segment, with failed jobs first."""
+        by_name = {(each.work_queue.vhost, each.work_queue.name): each for each in positions}
+        for backlog in sorted(positions, key=positions.__getitem__):
+            if positions[backlog] >= segment.end:
+                return
+            queue = backlog.work_queue
+            if (dead := by_name.get((queue.vhost, queue.name + DEAD_SUFFIX))) is not None:
+                yield dead, dead.before(inf)
+            yield backlog, self._retries.oldest_first(backlog)
+            yield backlog, backlog.before(segment.end)
+
+    def _drop(
+        self, work_queue: BaseQueue, entries: Iterator[Entry | None], current: _Round
+    ) -> Iterator[bool]:
+        """Drop entries until the round is over, and yield wherever the lock may be released."""
+        check_at = current.bytes_left
+        for entry in entries if current.bytes_left > 0 else ():
+            if entry is not None:
+                if current.bytes_left <= check_at:
+                    if self._dead_letters_pile_up(work_queue, entry):
+                        return
+                    check_at = current.bytes_left - BATCH_BYTES
+                if evict(entry, work_queue):
+                    self._count_drop(entry, current)
+            if current.bytes_left <= 0:
+                return
+            yield True
+
+    def _count_drop(self, entry: Entry, current: _Round) -> None:
+        self._unlogged[str(entry.queue.declaration)] += 1
+        if size := stored_size(entry):
+            current.bytes_left -= size
+            current.freed[self._log.find(entry.queue.original_message(entry).position)] += size
 
     def log_drops(self) -> None:
         """Log the drops that have not been logged yet."""
@@ -78,40 +128,44 @@ class Dropper:
             self._drops_logged_at = self._writer.now()
         self._unlogged.clear()
 
-    def _choose(self) -> tuple[list[Queue], Segment | None]:
-        """Return the queues that can free space, and the segment of their oldest message."""
-        found: dict[Queue, int] = {}
+    def _warn_about_dead_letters(self) -> None:
+        """Warn if new jobs are being dropped to keep failed ones."""
+        named = self._space.limits.drop_oldest
+        with self._writer.lock:
+            largest = largest_holder(self._writer.model)
+        if largest and largest[0].name in {each + DEAD_SUFFIX for each in named} - named:
+            logger.warning("jobs are dropped, while %s", describe_holder(*largest, named))
+
+    def _choose(self) -> tuple[dict[Backlog, int], Segment | None]:
+        """Return the first position of each backlog that can free space, and the oldest segment."""
+        found: dict[Backlog, int] = {}
         obstacles: list[str] = []
+        vhosts = self._writer.model.vhosts.values()
         for name in sorted(self._space.limits.drop_oldest):
-            queues = list(self._queues_named(name))
-            if not queues:
+            backlogs = [each for vhost in vhosts if (each := Backlog.named(vhost, name))]
+            if not backlogs:
                 obstacles.append(f"there is no durable classic or quorum queue {name!r}")
-            for queue in queues:
-                if (position := _oldest_position(queue)) is None:
+            for backlog in backlogs:
+                if (position := backlog.oldest_position()) is None:
                     obstacles.append(f"queue {name!r} has no stored message that is ready")
-                elif self._dead_letters_pile_up(queue):
+                elif self._is_piled_up(backlog):
                     obstacles.append(f"the dead letters of {name!r} stay in the same directory")
                 else:
-                    found[queue] = position
+                    found[backlog] = position
         if (
             found
             and (excess := self._space.claim_excess) > 0
-            and excess > sum(map(_stored_size, found))
+            and excess > sum(stored_size(piece) for each in found for _, piece in each.pieces())
         ):
             found, obstacles = {}, ["the message would not fit even after dropping everything"]
         if not found:
             self._report("; ".join(obstacles))
-            return [], None
+            return {}, None
         self._space.drop_obstacle = ""
         segment = self._log.find(min(found.values()))
         if segment is self._log.segments[-1] and self._space.shortage is None:
-            return [], None  # The newest messages are kept for as long as they fit.
-        return sorted(found, key=found.__getitem__), segment
-
-    def _queues_named(self, name: str) -> Iterator[Queue]:
-        for vhost in self._writer.model.vhosts.values():
-            if isinstance(queue := vhost.queues.get(name), Queue) and queue.store is not None:
-                yield queue
+            return {}, None  # The newest messages are kept for as long as they fit.
+        return found, segment
 
     def _report(self, obstacle: str) -> None:
         self._space.drop_obstacle, now = obstacle, self._writer.now()
@@ -119,63 +173,31 @@ class Dropper:
             self._obstacle_logged_at = now
             logger.warning("drop_oldest cannot free any space: %s", obstacle)
 
-    def _drop_batch(self, queue: Queue, current: _Round) -> bool:
-        """Drop some of a queue's messages, and return whether the round has more for that queue."""
-        if queue.deleted or self._dead_letters_pile_up(queue):
+    def _is_piled_up(self, backlog: Backlog) -> bool:
+        if backlog.work_queue.settings.dead_letter_exchange is None:
             return False
-        stop_at, name = max(current.bytes_left - BATCH_BYTES, 0), str(queue.declaration)
-        while current.bytes_left > stop_at and (entry := queue.ready.oldest()) is not None:
-            message = queue.original_message(entry)
-            if not 0 <= message.position < current.segment.end:  # 0 is an older transient message
-                return False
-            current.bytes_left -= message.stored_size if message.position else 0
-            current.dropped += 1
-            self._unlogged[name] += 1
-            queue.drop_oldest()
-        return current.bytes_left > 0 and bool(queue.ready)
+        heads = filter(None, (each.ready.oldest() for each in backlog.queues))
+        entry = next(backlog.withheld(), None) or next(heads)
+        return self._dead_letters_pile_up(backlog.work_queue, entry)
 
-    def _dead_letters_pile_up(self, queue: Queue) -> bool:
+    def _dead_letters_pile_up(self, queue: BaseQueue, entry: Entry) -> bool:
         """Return whether dropping would only move messages to another place in the directory."""
         if queue.settings.dead_letter_exchange is None:
             return False
         if queue.held_count or queue.vhost.dead_letters.postponed:
             return True
-        targets = _stored_dead_letter_targets(queue)
+        targets = _stored_dead_letter_targets(queue, entry)
         if targets and not self._space.may_grow(0):
             return any(each.message_count or each.unacked for each in targets)
         return any(each.message_count and not _has_length_limit(each) for each in targets)
 
 
-def _oldest_position(queue: Queue) -> int | None:
-    """Return the lowest log position of a queue's ready messages, without loading any of them."""
-    firsts: list[int] = []
-    for run in queue.ready.runs():
-        for piece in run.pieces_from(0):
-            if isinstance(piece, Page):
-                position = piece.positions[0]
-            else:
-                position = queue.original_message(piece).position
-            if position > 0:
-                firsts.append(position)
-                break
-    return min(firsts, default=None)
-
-
-def _stored_size(queue: Queue) -> int:
-    """Return the bytes that a queue's ready messages take in the log."""
-    size = 0
-    for _, _, piece in queue.ready.pieces():
-        stored = piece if isinstance(piece, Page) else queue.original_message(piece)
-        size += stored.stored_size if isinstance(stored, Page) or stored.position > 0 else 0
-    return size
-
-
-def _stored_dead_letter_targets(queue: Queue) -> list[BaseQueue]:
-    vhost, entry = queue.vhost, queue.ready.oldest()
+def _stored_dead_letter_targets(queue: BaseQueue, entry: Entry) -> list[BaseQueue]:
+    vhost = queue.vhost
     exchange = vhost.exchanges.get(queue.settings.dead_letter_exchange or "")
-    if entry is None or exchange is None:
+    if exchange is None:
         return []
-    letter = vhost.dead_letters.get_letter(queue, queue.original_message(entry), "maxlen")
+    letter = vhost.dead_letters.get_letter(queue, as_job_of(queue, entry), "maxlen")
     targets = vhost.router.plan(exchange, letter).queues
     return [
         each
