@@ -83,6 +83,8 @@ WORK_BATCH_SIZE = 256
 """The number of entries that a queue drops or delivers at a time before other threads
 get the lock.
 """
+OVERDUE_AT_OPENING = 1000
+"""The number of overdue messages that opening releases itself. The timer thread does the rest."""
 CLOSE_CALLBACK = "an on_close callback"
 SEGMENT_SIZE = 64 << 20  # a copy of the log's default, so that storage is imported only when used
 _DEFAULT_STORAGE_SETTINGS = "always", None, SEGMENT_SIZE, None, None, None
@@ -293,25 +295,26 @@ class Broker:
         options: commit.DurabilityOptions,
     ) -> None:
         _exit_handlers.add(commit.close_all)
+        is_manual = isinstance(self.clock, ManualClock)  # It has no timer or commit thread.
         try:
             with self._lock:
                 durability = self._open_storage(data, options)
                 self._clock_offset = durability.clock.ahead
-                durability.run_overdue_timers()
+                durability.run_overdue_timers(sys.maxsize if is_manual else OVERDUE_AT_OPENING)
         except BaseException:
             self._stop_clock()
             self.closed = True
             raise
-        self._durability = durability
-        for warning in plugin_warnings(self._model):
-            logger.warning("%s", warning)
-        if isinstance(self.clock, ManualClock):
-            return  # With a manual clock, there is no commit thread.
         try:
-            durability.committer.start()
+            if not is_manual:
+                durability.committer.start()
         except RuntimeError:  # The system cannot start another thread.
+            self._durability = durability
             self.close()  # Release the directory lock.
             raise
+        self._durability = durability  # From now on the timer thread commits, too.
+        for warning in plugin_warnings(self._model):
+            logger.warning("%s", warning)
 
     def _open_storage(
         self,
@@ -1216,6 +1219,9 @@ class Broker:
         errors: list[Exception] = []
 
         def run_next() -> bool:
+            nonlocal now
+            if self.timers.backlog_until is not None:  # Other timers come due in the meantime.
+                now = self.clock.now()
             try:
                 return not self.closed and self.timers.run_next(now + self._clock_offset)
             except Exception as error:  # noqa: BLE001 -- raised after the other timers have run

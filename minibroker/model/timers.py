@@ -7,7 +7,8 @@ when due. Setting and clearing are O(log n). Not thread-safe: callers must hold 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
 
 from sortedcontainers import SortedList
 
@@ -82,6 +83,10 @@ class Timers:
         self._on_earlier = on_earlier
         self._on_error = on_error
         self._unattended = False
+        self.backlog_until: int | None = None
+        """The time that was passed to `start_backlog`, until all timers up to it have run."""
+        self._after_backlog: frozenset[Timer] = frozenset()
+        self._is_backlogs_turn = False
 
     def new(self, callback: Callable[[int], None]) -> Timer:
         """Create an unset timer. `callback` receives the time in milliseconds since the epoch."""
@@ -99,6 +104,28 @@ class Timers:
         """Iterate over the set timers in firing order."""
         return (timer for _, _, timer in self._deadlines)
 
+    def start_backlog(self, until: int, after: Iterable[Timer]) -> None:
+        """Let the timers that are due at `until` take turns with later ones, except for `after`.
+
+        In deadline order, a long backlog would suspend heartbeats and deferred deliveries.
+        """
+        self.backlog_until, self._after_backlog = until, frozenset(after)
+
+    def _choose_during_backlog(self, until: int, now: int) -> int:
+        """Return the index of the next timer to run."""
+        deadlines = self._deadlines
+        later: int = deadlines.bisect_left((until, inf))  # type: ignore[arg-type]  # only a bound
+        if not later:
+            self.backlog_until, self._after_backlog = None, frozenset()
+        self._is_backlogs_turn = not self._is_backlogs_turn
+        if not later or self._is_backlogs_turn or later == len(deadlines):
+            return 0
+        when, _, timer = deadlines[later]
+        if when <= now and timer in self._after_backlog:
+            timer.set(now + RETRY_DELAY)
+            return 0
+        return later if when <= now else 0
+
     def run_next(self, now: int) -> bool:
         """Run the first timer that is due at `now`. Returns False if none is.
 
@@ -110,7 +137,8 @@ class Timers:
         deadlines = self._deadlines
         if not deadlines or deadlines[0][0] > now:
             return False
-        timer = deadlines.pop(0)[2]
+        until = self.backlog_until
+        timer = deadlines.pop(0 if until is None else self._choose_during_backlog(until, now))[2]
         timer.when = None
         try:
             timer._callback(now)

@@ -73,25 +73,32 @@ class Durability:
         _open_logs.add(self)
         _register_child_finalizers()
 
-    def run_overdue_timers(self) -> None:
-        """Run the timers that came due while the log was closed.
+    def run_overdue_timers(self, limit: int) -> None:
+        """Run the timers that came due while the log was closed, for about `limit` messages.
 
-        Called with the broker lock held, before any other thread can use the broker. Large amounts
-        of resulting changes are committed along the way to limit memory use. After a Ctrl-C,
-        nothing more is written and the directory lock is released.
+        Called with the broker lock held, before any other thread can use the broker. The remaining
+        timers become the timer thread's backlog. Large amounts of resulting changes are committed
+        along the way to limit memory use. After a Ctrl-C, nothing more is written and the directory
+        lock is released.
         """
-        model = self.clock.model
+        model, journal = self.clock.model, self.committer.journal
         now = model.now()
         due = True
         with ExitStack() as on_failure:
             on_failure.callback(self._release_files)
-            while due:
+            while due and limit > 0:
+                dropped = len(journal.dropped)
                 try:
                     due = model.timers.run_next(now)
                 except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
                     model.on_error("running an overdue timer at startup (will be retried)", error)
+                limit -= max(len(journal.dropped) - dropped, 1)
                 self.committer.commit_if_backlogged()
             on_failure.pop_all()
+        if due:
+            # `x-expires` must not delete a queue whose messages are waiting to be dead-lettered.
+            queues = (each for vhost in model.vhosts.values() for each in vhost.queues.values())
+            model.timers.start_backlog(now, filter(None, (each.expiry_timer for each in queues)))
 
     def require_fsync(self, policy: str) -> None:
         """Switch to the fsync policy `policy` if it is stronger than the current one. Thread-safe.

@@ -1,10 +1,11 @@
-"""Timers that come due while the log is closed have run by the time the broker has reopened."""
+"""Timers that come due while the log is closed run at opening, and a backlog soon after."""
 
 from __future__ import annotations
 
 import errno
 import threading
 import tracemalloc
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -14,8 +15,11 @@ from minibroker.model.queues.classic import EXPIRY_BATCH
 from minibroker.model.timers import Timers
 
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
+from ...support.waiting import wait_until
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
 
@@ -183,6 +187,80 @@ def test_overdue_timers_run_without_the_timer_thread(
             assert broker.vhosts["/"].queues["dead"].message_count == 1
         finally:
             late.idle.set()
+
+
+BACKLOG = 40
+
+
+@pytest.fixture(params=["delayed", "classic", "quorum"])
+def backlog(request, world, channel, clock, monkeypatch) -> Iterator[tuple[Broker, StallingClock]]:
+    """Yield a broker whose timer thread is stalled, and which had `BACKLOG` overdue messages."""
+    monkeypatch.setattr("minibroker.broker.broker.OVERDUE_AT_OPENING", 4)
+    monkeypatch.setattr("minibroker.broker.broker.WORK_BATCH_SIZE", 2)
+    if request.param == "delayed":
+        kind = {"x-delayed-type": "fanout"}
+        channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
+        channel.bind_queue("dead", "later")
+    else:
+        arguments = dead_letter_to("dead", queue_type=request.param, expires=2_000)
+        channel.declare_queue("q", durable=True, arguments=arguments)
+    for number in range(BACKLOG):
+        properties = persistent(headers={"x-delay": 1 + number})
+        if request.param == "delayed":
+            channel.publish("later", "", b"%d" % number, properties)
+        else:
+            channel.publish("", "q", b"%d" % number, persistent(expiration=str(1 + number)))
+    world.close()
+    late = StallingClock(clock.now() + 1_000)
+    with Broker(data=world.files, clock=late) as broker:
+        yield broker, late
+        late.idle.set()
+
+
+def test_a_backlog_arrives_in_order_after_opening(backlog) -> None:
+    broker, late = backlog
+    dead = broker.vhosts["/"].queues["dead"]
+    assert dead.message_count == 4
+    late.time += 5_000  # `x-expires` must wait for the backlog
+    late.idle.set()
+    wait_until(lambda: dead.message_count == BACKLOG)
+    bodies = [each.body for each in broker.contents.peek("dead", count=BACKLOG).messages]
+    assert bodies == [b"%d" % number for number in range(BACKLOG)]
+    late.time += 5_000
+    broker._run_due(late.time)
+    assert set(broker.vhosts["/"].queues) == {"dead"}
+
+
+def test_a_backlog_takes_turns_with_later_timers(backlog) -> None:
+    broker, late = backlog
+    dead, seen = broker.vhosts["/"].queues["dead"], []
+
+    def busy(now: int) -> None:
+        """Ask for one more turn until the backlog is gone, and let time pass."""
+        seen.append(dead.message_count)
+        late.time += 1
+        if dead.message_count < BACKLOG:
+            timer.set(now + 1)
+
+    with broker._lock:
+        timer = broker.timers.new(busy)
+        late.time += 1
+        timer.set(late.time)
+    broker._run_due(late.time)
+    assert max(after - before for before, after in pairwise([4, *seen, BACKLOG])) <= 2
+
+
+def test_an_unfinished_backlog_survives_and_a_manual_clock_releases_all(backlog, world, clock):
+    broker, late = backlog
+
+    def resume_after_closing() -> None:
+        wait_until(lambda: broker.closed)
+        late.idle.set()
+
+    threading.Thread(target=resume_after_closing).start()
+    broker.close()
+    clock.advance(1_000)
+    assert ready(world) == {"dead": BACKLOG}
 
 
 def test_timer_failure_while_opening_does_not_prevent_opening(
