@@ -10,8 +10,8 @@ import argparse
 import json
 import logging
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,9 @@ from ..management.definitions import (
     read_definitions,
 )
 from ..management.definitions.reading import MAX_FILE_SIZE
+from ..shared import stop_if_idle
+from ..storage.inspection.scratch_copy import ScratchCopy
+from ..storage.segments.segment import has_older_format
 from .option_table import OptionError
 from .remote.api import (
     DEFAULT_URL,
@@ -147,7 +150,7 @@ def _export(options: argparse.Namespace) -> None:
     if options.data is None:
         found = Api(options.url).get("definitions", *_vhost(options))
     else:
-        with _open_data_directory(options.data) as broker:
+        with _open_data_directory(options.data, reading=True) as broker:
             found = export_definitions(broker, options.vhost)
     if options.file == "-":
         print_json(found)
@@ -161,7 +164,7 @@ def _import(options: argparse.Namespace) -> None:
     if options.data is None:
         changes = _send(options, definitions)
     else:
-        with _open_data_directory(options.data) as broker:
+        with _open_data_directory(options.data, reading=options.dry_run) as broker:
             changes = import_definitions(
                 broker, definitions, options.vhost, dry_run=options.dry_run, log_inactive=False
             )
@@ -189,8 +192,9 @@ def _vhost(options: argparse.Namespace) -> tuple[str, ...]:
     return () if options.vhost is None else (options.vhost,)
 
 
-def _open_data_directory(path: str) -> Broker:
-    """Open the broker stored in an existing data directory.
+@contextmanager
+def _open_data_directory(path: str, reading: bool) -> Iterator[Broker]:
+    """Open the broker stored in an existing data directory. With `reading`, keep its format.
 
     Raises `OptionError` if the directory does not exist, because creating a new broker is never
     intended here.
@@ -198,4 +202,10 @@ def _open_data_directory(path: str) -> Broker:
     location = Path(directory_of(path))
     if not location.is_dir():
         raise OptionError(f"--data {path}: no such directory")
-    return Broker(data=location)
+    with ExitStack() as cleanup:
+        copy = None
+        if reading and has_older_format(location):
+            stop_if_idle(location)
+            copy = ScratchCopy(location, cleanup)
+        with Broker(data=copy or location) as broker:
+            yield broker

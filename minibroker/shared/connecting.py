@@ -124,13 +124,18 @@ def _has_ended(launch: Launch, exclusive_end: float) -> bool:
     except LogLocked as error:
         if monotonic() < exclusive_end:
             return True
-        holder = f"process {error.process}" if error.process else "another process"
-        locked = LogLocked(
-            f"{launch.directory} is open in {holder}, which does not share it. Add ?shared=true "
-            "to that program's file: URL, or call share() on its Broker"
-        )
-        locked.process = error.process
-        raise locked from None
+        raise not_shared(launch.directory, error) from None
+
+
+def not_shared(directory: Path, error: LogLocked) -> LogLocked:
+    """Return the error for a directory that another process has opened exclusively."""
+    holder = f"process {error.process}" if error.process else "another process"
+    locked = LogLocked(
+        f"{directory} is open in {holder}, which does not share it. Add ?shared=true "
+        "to that program's file: URL, or call share() on its Broker"
+    )
+    locked.process = error.process
+    return locked
 
 
 def stop_if_idle(directory: str | os.PathLike[str]) -> bool:

@@ -12,8 +12,8 @@ from minibroker_client.settings.options import REMOTE, family_of
 
 from ...common.file_urls import from_kombu_url
 from ...common.urls import is_url, read_url
-from ...errors import LogError, LogLocked
-from .directory import DataDirectory
+from ...errors import LogCorrupt, LogError, LogLocked, describe_corruption
+from .directory import DataDirectory, only_reads
 from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
 
 __all__ = ["VHOST_SCOPED", "Api", "NotFound", "RequestRejected", "Unreachable"]
@@ -81,7 +81,7 @@ class Api(HttpApi):
         self.directory: DataDirectory | None = None
         if url.lstrip()[:5].lower() == "file:":
             self.directory = DataDirectory(url, initialize)
-            self._connect, self.address = self.directory.connect, self.directory.path
+            self.address = self.directory.path
         else:
             self._use_server(url.strip() if is_url(url) else f"http://{url.strip()}")
 
@@ -132,9 +132,16 @@ class Api(HttpApi):
         host, port = parts.host or "localhost", parts.port or PORTS[parts.scheme]
         self._use_address(kind, host, port, parts.path)
 
+    def _connect_for(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
+        if self.directory is None:
+            return super()._connect_for(method, path, timeout)
+        return self.directory.connect(timeout, only_reads(method, path))
+
     def _describe_failure(self, error: Exception) -> str:
         if isinstance(error, LogLocked):
             return str(error)
+        if isinstance(error, LogCorrupt):
+            return f"cannot open {self.address}: {describe_corruption(error)}"
         if isinstance(error, LogError):
             return f"cannot open {self.address}: {error}"
         if isinstance(error, HTTPException) and self.directory is not None:

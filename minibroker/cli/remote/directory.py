@@ -2,16 +2,36 @@
 
 from __future__ import annotations
 
+import socket
+import time
 from http.client import HTTPConnection
 from pathlib import Path
+from threading import Lock
+from typing import TYPE_CHECKING
 
 from minibroker_client.settings.paths import parse_file_url
 
 from ...common.directory_options import DirectoryOptions
-from ...shared import files
-from ...shared.connecting import connect_with
+from ...errors import LogLocked
+from ...shared import connecting, files
 from ...storage.segments.lock import LOCK_FILE
-from ...storage.segments.segment import is_segment
+from ...storage.segments.segment import has_older_format, is_segment
+
+if TYPE_CHECKING:
+    from .copied_broker import CopiedBroker
+
+READING_POSTS = frozenset({"delayed", "explain", "jobs", "peek", "requeue-plan"})
+"""The POST requests to a queue or exchange that only read, by the last segment of their path."""
+
+
+def only_reads(method: str, path: str) -> bool:
+    """Return whether an API request changes nothing, and so must not upgrade a directory."""
+    match method, path.partition("?")[0].split("/")[2:]:
+        case "POST", ["queues" | "exchanges", _, _, verb]:
+            return verb in READING_POSTS
+        case "POST", ["definitions-preview", *_]:
+            return True
+    return method == "GET"
 
 
 class DataDirectory:
@@ -29,9 +49,11 @@ class DataDirectory:
         # The application's own URL may be given, and its clients may join a broker started here.
         self._options = DirectoryOptions.from_mapping(dict(query))
         self._initialize = initialize
+        self._copy: CopiedBroker | None = None
+        self._copy_lock = Lock()
 
-    def connect(self, timeout: float | None) -> HTTPConnection:
-        """Open a connection to the broker's HTTP API.
+    def connect(self, timeout: float | None, reading: bool) -> HTTPConnection:
+        """Open a connection to the broker's HTTP API. With `reading`, keep the format. Thread-safe.
 
         Raises:
             NotADirectoryError: The path is not a data directory.
@@ -41,8 +63,37 @@ class DataDirectory:
         """
         self._ensure_exists()
         connection = HTTPConnection("localhost")
-        connection.sock = connect_with(self.path, "http", self._options, timeout)
+        sock = self._connect_without_upgrade(timeout) if reading else None
+        connection.sock = sock or connecting.connect_with(self.path, "http", self._options, timeout)
         return connection
+
+    def _connect_without_upgrade(self, timeout: float | None) -> socket.socket | None:
+        """Connect to an older release's broker, or to a copy. `None` if the format is current."""
+        path, start = Path(self.path).resolve(), time.monotonic()
+        request = {"service": "http", **self._options.to_dict()}
+        while has_older_format(path):
+            try:
+                return connecting.try_request(path, request, timeout) or self._connect_to_copy(
+                    path, timeout
+                )
+            except LogLocked as locked:
+                waited = time.monotonic() - start
+                if waited >= connecting.EXCLUSIVE_WAIT and not files.is_served(path):
+                    raise connecting.not_shared(path, locked) from None
+                if timeout is not None and waited >= timeout:
+                    raise TimeoutError(f"the broker for {path} did not start in time") from None
+            time.sleep(connecting.POLL_INTERVAL)
+        self._copy = None
+        return None
+
+    def _connect_to_copy(self, path: Path, timeout: float | None) -> socket.socket:
+        from .copied_broker import CopiedBroker  # noqa: PLC0415 -- imports the whole broker
+
+        with self._copy_lock:
+            copy = self._copy
+            if copy is None or not copy.files.is_current():
+                copy = self._copy = CopiedBroker(path)
+        return copy.connect(timeout)
 
     def _ensure_exists(self) -> None:
         path = Path(self.path)

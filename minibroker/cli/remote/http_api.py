@@ -122,12 +122,15 @@ class HttpApi:
         """
         sent = {**(headers or {}), **self._login}
         try:
-            with closing(self._connect(timeout=timeout)) as connection:
+            with closing(self._connect_for(method, path, timeout)) as connection:
                 connection.request(method, self._prefix + path, content, sent)
                 answer = connection.getresponse()
                 return answer.status, answer.getheader("Content-Type", ""), answer.read()
         except self._failures as error:
             raise Unreachable(self._describe_failure(error)) from None
+
+    def _connect_for(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
+        return self._connect(timeout=timeout)
 
     def _describe_failure(self, error: Exception) -> str:
         if isinstance(error, ssl.SSLError):

@@ -71,18 +71,10 @@ class DirectoryLock:
     def _acquire(self, descriptor: int, directory: Path) -> None:
         end = time.monotonic() + PARENT_EXIT_TIMEOUT
         while not _try_lock(descriptor):
-            os.lseek(descriptor, 0, os.SEEK_SET)
-            owner = os.read(descriptor, 32).split(b"\n")[0]
-            if owner in _parents and time.monotonic() < end:
-                time.sleep(POLL_INTERVAL)
-                continue
-            process = owner.decode(errors="replace")
-            holder = f"process {process}" if process else "another process"
-            if process == str(os.getpid()):
-                holder = f"this process ({process})"
-            locked = LogLocked(f"{directory} is open in {holder}")
-            locked.process = int(process) if process.isdigit() else None
-            raise locked
+            owner = _read_owner(descriptor)
+            if owner not in _parents or time.monotonic() >= end:
+                raise _locked_error(directory, owner)
+            time.sleep(POLL_INTERVAL)
         os.lseek(descriptor, 0, os.SEEK_SET)
         size = 0
         with suppress(OSError):  # A full disk must not keep the directory from being drained.
@@ -116,16 +108,31 @@ class DirectoryLock:
 
 @contextmanager
 def lock_read_only(directory: Path) -> Iterator[None]:
-    """Lock a directory on a read-only mount, if it has a lock file.
+    """Lock a directory without writing to it, as on a read-only mount, if it has a lock file.
 
     Raises:
-        LogLocked: A broker has the directory open through another mount.
+        LogLocked: A broker has the directory open, possibly through another mount.
     """
     path = directory / LOCK_FILE
     with path.open("rb") if path.exists() else nullcontext() as file:
         if file is not None and not _try_lock(file.fileno()):
-            raise LogLocked(f"{directory} is open in another process")
+            raise _locked_error(directory, _read_owner(file.fileno()))
         yield
+
+
+def _read_owner(descriptor: int) -> bytes:
+    os.lseek(descriptor, 0, os.SEEK_SET)
+    return os.read(descriptor, 32).split(b"\n")[0]
+
+
+def _locked_error(directory: Path, owner: bytes) -> LogLocked:
+    process = owner.decode(errors="replace")
+    holder = f"process {process}" if process else "another process"
+    if process == str(os.getpid()):
+        holder = f"this process ({process})"
+    locked = LogLocked(f"{directory} is open in {holder}")
+    locked.process = int(process) if process.isdigit() else None
+    return locked
 
 
 def _try_lock(descriptor: int) -> bool:

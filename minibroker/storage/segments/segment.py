@@ -10,7 +10,9 @@ from __future__ import annotations
 import struct
 from array import array
 from bisect import bisect_left
+from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 from zlib import crc32
 
@@ -200,6 +202,19 @@ def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
             end = base + size - HEADER_SIZE if index is None else end
             return Segment(base, end, size, index, initial_live_bytes=basis), identity
     raise LogCorrupt("the segment header is corrupt", name, 0)
+
+
+def has_older_format(directory: Path) -> bool:
+    """Return whether opening a directory would lock out the older release that has written it."""
+    for path in sorted(
+        (each for each in directory.iterdir() if is_segment(each.name)), reverse=True
+    ):
+        # Another user's running broker may have unreadable files, and may delete them.
+        with suppress(OSError, struct.error), path.open("rb") as file:
+            magic, version, *_ = _FIELDS.unpack(file.read(_FIELDS.size))
+            if magic == MAGIC:
+                return bool(version < VERSION)
+    return False
 
 
 def was_header(data: bytes, name: str) -> bool:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import lzma
 import shutil
-from base64 import b64decode
 from pathlib import Path
 
 import pytest
@@ -12,22 +10,15 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.errors import AccessRefused, LogVersionUnknown
 
-HERE = Path(__file__).parent
+from .stored_directories import unpack
+
 RELEASES = ["release_0.1.0", "release_0.2.0", "release_0.3.0", "release_0.4.0"]
 """The output of write_release.py under each release. Version 0.1.0 is commit 0e21228."""
 
 
 @pytest.fixture
 def data(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
-    """Decode the base64 files of the requested version into a data directory."""
-    data = tmp_path / "data"
-    data.mkdir()
-    for each in (HERE / request.param).iterdir():
-        content, path = b64decode(each.read_bytes()), data / each.stem
-        if path.suffix == ".xz":
-            content, path = lzma.decompress(content), path.with_suffix("")
-        path.write_bytes(content)
-    return data
+    return unpack(request.param, tmp_path / "data")
 
 
 @pytest.mark.parametrize("data", ["version_1"], indirect=True)
