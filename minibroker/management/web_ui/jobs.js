@@ -86,11 +86,10 @@ export class Jobs {
   table() {
     const { rows, state } = this;
     const due = (row) => [dateText(row.due_at), h("div", { class: "muted" }, row.localDue > Date.now() ? `in ${duration(row.localDue - Date.now())}` : "due now")];
-    const error = (row) => row.error && h("div", { class: "summary" }, h("span", { class: "summary-text result-bad", title: row.traceback ?? row.error }, row.error));
+    const error = (row) => row.error && h("div", { class: "summary" }, h("span", { class: "result-note result-bad", title: row.traceback ?? row.error }, row.error));
     return table({
       label: `${TITLES[state]} jobs`,
       rows,
-      key: (row) => `${row.id} ${row.number} ${row.due_at}`,
       stacked: true,
       empty: this.cursors.length > 1 ? "No more jobs." : `No ${state} jobs.`,
       columns: [
