@@ -43,7 +43,7 @@ class Dropper:
     def __init__(self, writer: LogWriter) -> None:
         self._writer, self._log, self._space = writer, writer.log, writer.space
         self._retries = RetryFinder()
-        self._unlogged: Counter[str] = Counter()
+        self._unlogged: Counter[BaseQueue] = Counter()
         self._drops_logged_at = self._obstacle_logged_at = -inf
         self._served = 0
         """The number of publishes for which room has been made, as far as that was possible."""
@@ -74,7 +74,7 @@ class Dropper:
         current = _Round(max(self._space.live_excess, self._log.segment_size))
         self._retries.readable_bytes = max(MIN_READ_BYTES, 4 * self._log.segment_size)
         for backlog, entries in self._in_drop_order(positions, segment):
-            steps = self._drop(backlog.work_queue, entries, current)
+            steps = self._drop(backlog, entries, current)
             run_in_slices(self._writer.lock, partial(next, steps, False))
         if self._unlogged and self._writer.now() >= self._drops_logged_at + LOG_INTERVAL:
             self.log_drops()
@@ -99,10 +99,10 @@ class Dropper:
             yield backlog, backlog.before(segment.end)
 
     def _drop(
-        self, work_queue: BaseQueue, entries: Iterator[Entry | None], current: _Round
+        self, backlog: Backlog, entries: Iterator[Entry | None], current: _Round
     ) -> Iterator[bool]:
         """Drop entries until the round is over, and yield wherever the lock may be released."""
-        check_at = current.bytes_left
+        work_queue, check_at = backlog.work_queue, current.bytes_left
         for entry in entries if current.bytes_left > 0 else ():
             if entry is not None:
                 if current.bytes_left <= check_at:
@@ -111,12 +111,12 @@ class Dropper:
                     check_at = current.bytes_left - BATCH_BYTES
                 if evict(entry, work_queue):
                     self._count_drop(entry, current)
-            if current.bytes_left <= 0:
+            if current.bytes_left <= 0 or (entry and self._keeps_last_retry(backlog)):
                 return
             yield True
 
     def _count_drop(self, entry: Entry, current: _Round) -> None:
-        self._unlogged[str(entry.queue.declaration)] += 1
+        self._unlogged[entry.queue] += 1
         if size := stored_size(entry):
             current.bytes_left -= size
             current.freed[self._log.find(entry.queue.original_message(entry).position)] += size
@@ -124,7 +124,8 @@ class Dropper:
     def log_drops(self) -> None:
         """Log the drops that have not been logged yet."""
         for queue, count in self._unlogged.items():
-            logger.warning("dropped the %d oldest messages of %s at the disk_limit", count, queue)
+            name = str(queue.declaration)
+            logger.warning("dropped the %d oldest messages of %s at the disk_limit", count, name)
             self._drops_logged_at = self._writer.now()
         self._unlogged.clear()
 
@@ -148,6 +149,8 @@ class Dropper:
             for backlog in backlogs:
                 if (position := backlog.oldest_position()) is None:
                     obstacles.append(f"queue {name!r} has no stored message that is ready")
+                elif self._keeps_last_retry(backlog):
+                    obstacles.append(f"queue {name!r} has only its newest job")
                 elif self._is_piled_up(backlog):
                     obstacles.append(f"the dead letters of {name!r} stay in the same directory")
                 else:
@@ -172,6 +175,16 @@ class Dropper:
         if self._space.shortage is not None and now >= self._obstacle_logged_at + LOG_INTERVAL:
             self._obstacle_logged_at = now
             logger.warning("drop_oldest cannot free any space: %s", obstacle)
+
+    def _keeps_last_retry(self, backlog: Backlog) -> bool:
+        """Return whether a backlog is down to one retry, and no large message needs its space.
+
+        If other queues fill the directory, each send would otherwise succeed and lose its job.
+        """
+        if backlog.work_queue.message_count or backlog.queues == [backlog.work_queue]:
+            return False
+        count = sum(each.message_count + each.held_count for each in backlog.queues)
+        return count == 1 and self._space.claim_excess <= 0
 
     def _is_piled_up(self, backlog: Backlog) -> bool:
         if backlog.work_queue.settings.dead_letter_exchange is None:

@@ -121,6 +121,19 @@ def test_other_messages_are_kept_and_the_error_names_their_queue(world, queue, l
     assert numbers_in(world, queue)[0] == 0
 
 
+@pytest.mark.parametrize("size", [SIZE, 400_000])
+def test_only_retry_is_dropped_only_for_a_newer_job(world, size):
+    start(world)
+    declare_retry_queue(world)
+    publish(world, [RETRY], [0], size)
+    if size == SIZE:
+        with pytest.raises(PublisherBlocked, match=r"'orders' holds.*only its newest job"):
+            put(world, "orders", range(90))
+    else:
+        publish(world, ["readings"], [1], size)
+    assert everything_in(world, "readings", RETRY) == [0 if size == SIZE else 1]
+
+
 def test_warning_names_the_dead_letters_for_which_jobs_are_dropped(world, caplog):
     start(world)
     world.channel().declare_queue("readings.dead", durable=True)
