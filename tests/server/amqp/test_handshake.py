@@ -138,7 +138,8 @@ def test_product_and_version_come_from_the_profile(
     received = Client(broker).greet().server_properties
     assert received["product"] == "RabbitMQ"
     assert str(received["version"]).startswith(profile.removeprefix("rabbitmq-"))
-    assert received == {**server_properties(broker.profile), "minibroker_features": "job_requests"}
+    features = {"minibroker_features": "job_requests job_states"}
+    assert received == {**server_properties(broker.profile), **features}
     assert set(received) >= {"platform", "copyright", "information", "cluster_name"}
 
 
