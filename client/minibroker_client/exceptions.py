@@ -87,7 +87,6 @@ __all__ = [
     "SerializerNotInstalled",
     "SyntaxInvalid",
     "TimeLimitExceeded",
-    "UnconfirmedJob",
     "UnexpectedFrame",
     "VersionMismatch",
     "WorkerCrashed",
