@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from functools import partial
+from functools import partial, partialmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -155,7 +155,7 @@ def test_a_message_may_wait_longer_than_a_broker_waits_for_an_ack(
     device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = ManualClock()
-    monkeypatch.setattr("minibroker_client.transport.file.Broker", partial(Broker, clock=clock))
+    monkeypatch.setattr(Broker, "__init__", partialmethod(Broker.__init__, clock=clock))
     declare(real_broker)
     device.proxy.refusing = True
     with device.start() as connection:
