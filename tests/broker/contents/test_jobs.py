@@ -7,6 +7,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker.broker.contents.jobs.cancelling import cancel_job
+from minibroker.broker.contents.jobs.changing import retry_job
 from minibroker.broker.contents.jobs.delayed import DelayedJobPage, Mark
 from minibroker.broker.contents.jobs.listing import list_jobs
 from minibroker.common.job_requests import STATES, JobRequest
@@ -336,3 +337,23 @@ def test_purging_an_unrelated_queue_with_a_timer_s_name_keeps_the_held_messages(
     channel.declare_queue(name)
     channel.publish(name, "", b"", Properties(headers={"x-delay": 1000}))
     assert (channel.purge_queue(name), len(broker.contents.peek_held(name).messages)) == (0, 1)
+
+
+def test_loop_over_failed_jobs_retries_each_once_without_searching_the_rest(
+    broker, channel, rpc, monkeypatch
+):
+    monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", 2)
+    for name in ("jobs", "jobs.dead"):
+        channel.declare_queue(name)
+    for name in "aabc":
+        put(channel, "jobs.dead", name)
+    retried = []
+    for job in rpc.jobs("jobs", "failed"):
+        assert rpc.retry("jobs", job.message_id)
+        retried.append(channel.get("jobs", no_ack=True).entry.message.properties.message_id)
+        put(channel, "jobs.dead", job.message_id)  # it fails again
+    assert (retried, rpc.job_counts("jobs")["ready"]) == (list("aabc"), 0)
+    for _ in range(600):
+        put(channel, "jobs.dead", "later")
+    parts = JobQueue.find(broker.vhosts["/"], "jobs")
+    assert list(retry_job(parts, "a")) == [] != list(retry_job(parts, "missing"))

@@ -99,6 +99,8 @@ class BlockingJobControl:
     def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
+        If several failed jobs have this ID, the oldest one is retried.
+
         Args:
             queue: The queue that the job was sent to.
             message_id: The ID that `send` returned.
@@ -116,7 +118,7 @@ class BlockingJobControl:
         return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
 
     def discard(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
-        """Delete a failed job.
+        """Delete a failed job. If several have this ID, the oldest one is deleted.
 
         Args:
             queue: The queue that the job was sent to.

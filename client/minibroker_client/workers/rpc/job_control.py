@@ -141,6 +141,8 @@ class JobControl:
     ) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
+        If several failed jobs have this ID, the oldest one is retried.
+
         Args:
             queue: The queue that the job was sent to.
             message_id: The ID that `send` returned.
@@ -164,7 +166,7 @@ class JobControl:
         *,
         timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
     ) -> bool:
-        """Delete a failed job.
+        """Delete a failed job. If several have this ID, the oldest one is deleted.
 
         Args:
             queue: The queue that the job was sent to.

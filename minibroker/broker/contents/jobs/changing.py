@@ -7,6 +7,7 @@ from functools import partial
 
 from ....common.job_requests import JobState
 from ....errors import PreconditionFailed
+from ....model.contents import Moved
 from ....model.jobs import JobQueue
 from ....model.queues import Queue
 from ....model.queues.restrictions import check_purge
@@ -16,30 +17,32 @@ from .scanning import IdMatcher, Steps, queued_entries
 
 
 def retry_job(parts: JobQueue, message_id: str) -> Steps[int]:
-    """Move the failed jobs with an ID back to their work queue, and return their number.
+    """Move a failed job back to its work queue. Return 1, or 0 if there is no such job.
 
-    Raises `PreconditionFailed` if the work queue cannot accept one.
+    Raises `PreconditionFailed` if the work queue cannot accept it.
     """
-    return _move_failed(parts, message_id, partial(to_work_queue, parts.vhost, parts.name))
+    target = partial(to_work_queue, parts.vhost, parts.name)
+    moved = yield from _move_failed(parts, message_id, target)
+    if moved.left:
+        raise PreconditionFailed(f"cannot retry job '{message_id}': {', '.join(moved.left)}")
+    return moved.count
 
 
 def discard_job(parts: JobQueue, message_id: str) -> Steps[int]:
-    """Delete the failed jobs with an ID, and return their number."""
-    return _move_failed(parts, message_id, None)
+    """Delete a failed job. Return 1, or 0 if there is no such job."""
+    return (yield from _move_failed(parts, message_id, None)).count
 
 
-def _move_failed(parts: JobQueue, message_id: str, target: MoveTarget | None) -> Steps[int]:
-    count, matcher = 0, IdMatcher(message_id)
+def _move_failed(parts: JobQueue, message_id: str, target: MoveTarget | None) -> Steps[Moved]:
+    """Move the first failed job with an ID, so that a loop over all of them takes linear time."""
+    matcher = IdMatcher(message_id)
     for batch in () if parts.dead is None else queued_entries(parts.dead, matcher.encoded):
-        for entry in filter(matcher, batch):
+        if (entry := next(filter(matcher, batch), None)) is not None:
             move = Move(parts.vhost, entry.queue, target, [entry.seq])
             move.step()
-            count += move.moved.count
-            if target is not None and move.moved.left:
-                (reason,) = move.moved.left
-                raise PreconditionFailed(f"cannot retry job '{message_id}': {reason}")
+            return move.moved
         yield
-    return count
+    return Moved()
 
 
 def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:

@@ -16,16 +16,23 @@ from ....model.contents import Peek, PeekedMessage
 from ....model.jobs import JobQueue
 from ....model.message_size import encoded_size
 from ....model.queues import BaseQueue, Entry
-from ....model.queues.browsing import DELAYED, HELD, UNACKED, BrowsedEntry, Cursor, browse
+from ....model.queues.browsing import (
+    DELAYED,
+    HELD,
+    UNACKED,
+    BrowsedEntry,
+    Cursor,
+    browse,
+    browse_up_to,
+    last_number,
+)
 from ....wire.amqp.encoded_properties import for_reading
 from .delayed import MAX_PAGE_BYTES, DelayedJobPage, Mark
 from .scanning import Steps
 
 JOBS_PER_STEP = 128
-POSITION = re.compile(
-    rf"({'|'.join(STATES[1:])})\.(-?[0-9]{{1,18}})\.([0-9]{{1,18}})\.(.+)", re.DOTALL
-)
-"""A `next` value that lies beyond the delayed jobs: a state, a `Cursor` and a queue name."""
+POSITION = re.compile(f"({'|'.join(STATES[1:])})" + r"\.(-?[0-9]{1,18})" * 3 + r"\.(.+)", re.DOTALL)
+"""A `next` value beyond the delayed jobs: a state, a `Cursor`, a last number and a queue name."""
 
 
 class _Range(NamedTuple):
@@ -67,15 +74,15 @@ class _Page:
                 self.result = yield from DelayedJobPage(self._parts, start, request.count).read()
                 self._size = sum(each.size for each in self.result.messages)
         for each in self._ranges():
-            since = Cursor(each.first_rank, 0)
+            since, last = Cursor(each.first_rank, 0), last_number(each.queue)
             if position is not None:
-                state, rank, number, name = position.groups()
+                state, rank, number, newest, name = position.groups()
                 here = STATES.index(each.state), each.queue.name
                 if here < (STATES.index(state), name):
                     continue
                 if here == (STATES.index(state), name):
-                    since = max(since, Cursor(int(rank), int(number)))
-            yield from self._read_range(each, since)
+                    since, last = max(since, Cursor(int(rank), int(number))), int(newest)
+            yield from self._read_range(each, since, last)
 
     def _ranges(self) -> Iterator[_Range]:
         """Yield the selected ranges, ordered by state and queue name."""
@@ -91,15 +98,19 @@ class _Page:
             ranges.append(_Range("failed", dead, UNACKED + 1, DELAYED - 1))
         return (each for each in ranges if each.state in self._request.states)
 
-    def _read_range(self, source: _Range, since: Cursor) -> Steps[None]:
+    def _read_range(self, source: _Range, since: Cursor, last: int) -> Steps[None]:
         page, queue = self.result, source.queue
         while page.next is None and not queue.deleted:
-            found = browse(queue, since, JOBS_PER_STEP, self._unacked(source.state))
+            if source.state in {"ready", "failed"}:
+                # Without later arrivals, a loop that retries failed jobs meets each of them once.
+                found = browse_up_to(queue, since, last)
+            else:
+                found = browse(queue, since, JOBS_PER_STEP, self._unacked(source.state))
             in_range = takewhile(lambda seen: seen.cursor.rank <= source.last_rank, found)
             before = since
             for seen in islice(in_range, JOBS_PER_STEP):
                 if len(page.messages) >= self._request.count or self._size >= MAX_PAGE_BYTES:
-                    page.next = "{}.{}.{}.{}".format(source.state, *seen.cursor, queue.name)
+                    page.next = ".".join(map(str, (source.state, *seen.cursor, last, queue.name)))
                     return
                 self._add(source.state, seen)
                 since = seen.cursor.successor
