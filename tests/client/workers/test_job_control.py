@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from minibroker import Broker
+from minibroker import Broker, Properties
 from minibroker.server.amqp import handshake
 from minibroker.storage.segments.segment import is_segment
 from minibroker.testing import TestBroker
@@ -281,6 +281,22 @@ def test_broker_of_0_4_still_lists_delayed_jobs_and_cancels(broker, monkeypatch)
 def test_invalid_state_is_rejected(broker, method, state, text):
     with RpcClient(broker) as rpc, pytest.raises(ValueError, match=f"(?i){text}"):
         getattr(rpc, method)("jobs", state)
+
+
+@pytest.mark.parametrize(
+    "properties",
+    [
+        {"content_type": "application/json"},
+        {"content_type": "application/x-python-serialize"},
+        {"content_type": "application/unknown"},
+        {"headers": {"compression": "application/x-gzip"}},
+    ],
+)
+def test_body_that_cannot_be_decoded_is_listed_as_bytes(broker, properties):
+    with RpcClient(broker) as rpc:
+        rpc.send("jobs", {"n": 1})
+        broker.connect().channel().publish("", "jobs", b"{bad", Properties(**properties))
+        assert [job.body for job in rpc.jobs("jobs")] == [{"n": 1}, b"{bad"]
 
 
 def test_example_shows_and_retries_jobs(broker, monkeypatch, capsys):

@@ -12,6 +12,7 @@ from minibroker.common.unix_time import EPOCH
 from minibroker.wire.job_pages import ListedJob
 
 from ...aio.async_message import IncomingMessage
+from ...exceptions import SerializationError
 from ..bodies import decode
 from ..outcomes import application_headers
 
@@ -43,8 +44,11 @@ class JobInfo:
 
     @property
     def body(self) -> Any:
-        """The decoded body. Raises the error that a worker would get if it cannot be decoded."""
-        return decode(self._message)
+        """The decoded body, or its bytes if it cannot be decoded, as in some failed jobs."""
+        try:
+            return decode(self._message)
+        except SerializationError:
+            return self._message._delivery.message.body
 
     @property
     def headers(self) -> dict[str, Any]:
@@ -65,6 +69,11 @@ class DelayedJob(JobInfo):
     def due(self) -> datetime:
         """The time at which the job enters its queue, in UTC and by the broker's clock."""
         return cast("datetime", super().due)
+
+    @property
+    def body(self) -> Any:
+        """The decoded body. Raises the error that a worker would get if it cannot be decoded."""
+        return decode(self._message)
 
     def __repr__(self) -> str:
         return f"<DelayedJob {self.message_id!r} due {self.due.isoformat()}>"
