@@ -19,6 +19,7 @@ from ...harness.jetstream_traffic import JetStreamTraffic
 from ...harness.race import Contender, Race, Result
 from ...harness.traffic import Traffic, TrafficLoop
 from ...harness.traffic_workloads import WORKLOADS, Workload
+from ...peers.servers.amqp_brokers import cpu_clock
 from ...peers.servers.other_servers import JetStreamServer
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class Server(Contender):
 
     def __init__(self, name: str, traffic: TrafficLoop, pid: int) -> None:
         super().__init__(name, traffic.run, traffic.messages, self._read_clock)
-        self._clock = ~pid << 3 | 2  # the result of clock_getcpuclockid(3) on Linux
+        self._clock = cpu_clock(pid)
         self._readings: list[float] = []
 
     def _read_clock(self) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from . import launchers
 
-__all__ = ["Brokers", "cpu_time", "require_rabbitmq", "resident_bytes"]
+__all__ = ["Brokers", "cpu_clock", "cpu_time", "require_rabbitmq", "resident_bytes"]
 
 REQUIRED = os.environ.get("MINIBROKER_REQUIRE_SERVERS") == "1"
 
@@ -25,6 +25,11 @@ def resident_bytes(pid: int) -> int:
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     line = next(line for line in status.splitlines() if line.startswith("VmRSS"))
     return int(line.split()[1]) << 10
+
+
+def cpu_clock(pid: int) -> int:
+    """Return the ID of a process's CPU clock, as clock_getcpuclockid(3) does on Linux."""
+    return ~pid << 3 | 2
 
 
 def cpu_time(pid: int) -> dict[str, float]:
