@@ -104,7 +104,7 @@ class CommitWorker:
     def _delay(self) -> float | None:
         """Return the seconds until work is due, or `None` if no work is known."""
         writer, journal = self.writer, self.writer.journal
-        if writer.busy:
+        if writer.busy and not self._commit_requested:  # a requested commit waits for its turn
             self._state = AWAKE
             return CONFIRM_DELAY
         if writer.failed:
