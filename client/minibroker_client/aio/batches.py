@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from math import inf
+from typing import Any, Literal, Protocol
 
-from ..exceptions import PublisherBlocked
-from ..lifecycle.publishes import MandatoryPublishes, nack_error
-from ..lifecycle.steps import MaybeAwaitable
+from ..exceptions import PublisherBlocked, PublisherRefused
+from ..lifecycle.publishes import MandatoryPublishes, PublishTracker, nack_error
+from ..lifecycle.steps import ChannelIO, MaybeAwaitable
 from ..message import returned_error
-from .async_channel import ERRORS, Channel
 
 
 @dataclass(slots=True, eq=False)
@@ -35,39 +35,56 @@ class _Attempt:
     number: MaybeAwaitable[int] | None = None
 
 
-class BatchPublisher:
-    """A publisher to one destination, on a confirm channel that no other task uses.
+class Waits(Protocol):
+    """The members of a `Shell` with which a publisher waits."""
 
-    `headers` are added to each message's own. The channel's connection must not use `recover`.
+    async def ready(self, timeout: float | None, confirming: bool) -> object:  # noqa: ASYNC109 -- `Shell`
+        """Wait until a message can be published."""
+        ...
+
+    async def wait_for_disk(self, seconds: float) -> None:
+        """Wait for a full data directory that has blocked a publish."""
+        ...
+
+    async def confirmed(self, channel: ChannelIO, number: int) -> bool:
+        """Wait for the confirm of a publish, and return `True` for an ack."""
+        ...
+
+
+class BatchPublisher:
+    """A publisher to one destination, on a transport channel in confirm mode.
+
+    No other task may use the channel meanwhile. `headers` are added to each message's own.
     """
 
     def __init__(
         self,
-        channel: Channel,
+        waits: Waits,
+        raw: ChannelIO,
         exchange: str,
         routing_key: str,
         mandatory: bool,
         headers: Mapping[str, Any] | None,
     ) -> None:
         self.exchange, self.routing_key, self.headers = exchange, routing_key, headers
-        self._channel, self._mandatory = channel, mandatory
-        self._publishes = channel._lifecycle.publishes
+        self._waits, self._raw, self._mandatory = waits, raw, mandatory
+        self._publishes = PublishTracker.of(raw)
 
     async def publish(self, messages: Sequence[TrackedMessage]) -> None:
-        """Publish the unconfirmed messages and wait for their confirms, even while blocked.
+        """Publish messages and wait for their confirms, even while publishers are blocked.
 
         Raises the first error, after recording all the outcomes that the broker still reports.
         """
-        channel = self._channel
-        while messages := [each for each in messages if each.state != "confirmed"]:
-            await channel._shell.ready(None, True)
+        while messages:
+            await self._waits.ready(None, True)
             try:
                 await self._publish_until_blocked(messages)
-            except PublisherBlocked as blocked:
-                await channel._wait_to_repeat(blocked, None, None)
-            except ERRORS as error:
-                channel._on_error(channel._transport, error)
+                return
+            except PublisherRefused:
                 raise
+            except PublisherBlocked:
+                messages = [each for each in messages if each.state != "confirmed"]
+                await self._waits.wait_for_disk(inf)
 
     async def _publish_until_blocked(self, messages: Sequence[TrackedMessage]) -> None:
         attempts: list[_Attempt] = []
@@ -94,7 +111,7 @@ class BatchPublisher:
                     self._publishes.finish(attempt.expected, confirmed=False)
 
     def _start(self, message: TrackedMessage, attempts: list[_Attempt]) -> None:
-        raw, properties = self._channel._transport, message.properties
+        raw, properties = self._raw, message.properties
         if self.headers:
             properties = properties | {"headers": {**(properties["headers"] or {}), **self.headers}}
         content = self.exchange, self.routing_key, message.body, raw.properties(properties)
@@ -108,12 +125,11 @@ class BatchPublisher:
             raise
 
     async def _collect_confirms(self, attempts: list[_Attempt]) -> None:
-        shell, raw = self._channel._shell, self._channel._transport
         first_error: Exception | None = None
         for attempt in attempts:
             if not isinstance(attempt.number, int):
                 break
-            acked = await shell.confirmed(raw, attempt.number)
+            acked = await self._waits.confirmed(self._raw, attempt.number)
             error = self._record(attempt, attempt.number, acked)
             first_error = first_error or error
         if first_error is not None:

@@ -24,12 +24,13 @@ class LoopEndedError(Exception):
 class LoopThread:
     """An event loop that runs until this object is closed or garbage-collected. Thread-safe."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, owner: object = None) -> None:
+        """Start the thread. It keeps the `owner` of its tasks alive until they have cleaned up."""
         loop = new_event_loop()
         self._loop = loop
         self._lock = threading.RLock()  # a signal handler may call in while its thread holds it
         stopped: asyncio.Future[None] = loop.create_future()
-        self._thread = threading.Thread(target=_run, args=(stopped,), name=name, daemon=True)
+        self._thread = threading.Thread(target=_run, args=(stopped, owner), name=name, daemon=True)
         self._thread.start()
         # The thread has no reference to this object, so that it can be garbage-collected.
         self._end = finalize(self, _stop, stopped, self._thread)
@@ -75,7 +76,7 @@ def _cancel(tasks: list[asyncio.Task[Any]]) -> None:
         task.cancel()
 
 
-def _run(stopped: asyncio.Future[None]) -> None:
+def _run(stopped: asyncio.Future[None], _owner: object) -> None:
     # Under gevent and eventlet, `run_forever` or `set_event_loop` would expose the loop to every
     # greenlet, and Django rejects database queries while a loop is running.
     loop = stopped.get_loop()

@@ -13,7 +13,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Self, TypeVar, Unpack, overload
 
-from minibroker.common.real_time import new_event_loop
+from minibroker.common.real_time import monotonic, new_event_loop
 
 from ..queue import Queue
 from ..support.loop_thread import LoopEndedError, LoopThread
@@ -259,7 +259,10 @@ class RpcClient(BlockingJobControl):
             compression=compression,
         )  # fmt: skip
         message = outgoing.encode(body, message_id)
-        self._run(lambda client: client._send(outgoing, [message]))
+        thread, client = self._started()
+        sender, start = client._blocking_sender, monotonic()
+        if sender is None or not sender.try_send(outgoing, message):
+            _call(thread, client._send_for_thread(outgoing, [message], monotonic() - start))
         return message.message_id
 
     def send_many(  # noqa: PLR0913 -- the options are keyword-only
@@ -309,7 +312,7 @@ class RpcClient(BlockingJobControl):
         thread, client = self._started()  # once, so that `close` also ends the call between batches
         with bulk:
             while batch := bulk.read(rest):
-                _call(thread, client._send(outgoing, batch))
+                _call(thread, client._send_for_thread(outgoing, batch))
         return bulk.confirmed
 
     def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
@@ -317,11 +320,13 @@ class RpcClient(BlockingJobControl):
         return _call(thread, operation(client))
 
     def _started(self) -> tuple[LoopThread, rpc.RpcClient]:
+        if (started := self._by_process.get(os.getpid())) is not None:
+            return started
         # A lock could be inherited in the locked state. If threads race, one entry is stored and
         # the other loops end by garbage collection.
-        return self._by_process.get(os.getpid()) or self._by_process.setdefault(
-            os.getpid(), (LoopThread("minibroker-rpc"), self._new_client(url=self.url))
-        )
+        client = self._new_client(url=self.url)
+        thread = LoopThread("minibroker-rpc", client)
+        return self._by_process.setdefault(os.getpid(), (thread, client))
 
     def close(self) -> None:
         """Fail pending calls and sends, delete the reply queue and disconnect.

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
-from ..aio.async_channel import Channel
+from ..aio.async_channel import ERRORS, Channel
 from ..aio.async_connection import Connection
 from ..aio.batches import BatchPublisher, TrackedMessage
 from ..exceptions import AccessRefused
@@ -66,5 +66,11 @@ class ChannelPool:
         """Publish the unconfirmed messages in order, with additional headers, as `send` does."""
         mandatory = mandatory and not self.connection._shell.has_implicit_queues
         async with self.channel() as channel:
-            publisher = BatchPublisher(channel, exchange, routing_key, mandatory, headers)
-            await publisher.publish([each for each in messages if each.state != "confirmed"])
+            raw = channel._transport
+            try:
+                await BatchPublisher(
+                    channel._shell, raw, exchange, routing_key, mandatory, headers
+                ).publish([each for each in messages if each.state != "confirmed"])
+            except ERRORS as error:
+                channel._on_error(raw, error)
+                raise

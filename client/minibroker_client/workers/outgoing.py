@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
-from uuid import uuid4
 
 from ..aio.batches import TrackedMessage
 from ..exchange import PERSISTENT_DELIVERY_MODE
 from ..producer import Producer
 from ..queue import Queue
 from .models import to_plain
+
+UUID_FIXED_BITS, UUID_VERSION_4 = 0xF000_C000 << 48, 0x4000_8000 << 48
+_ENCODER = Producer(None)
 
 
 @dataclass(slots=True, eq=False)
@@ -34,20 +37,20 @@ class Outgoing:
     delay: int
     """In milliseconds."""
     timeout: float | None
-    headers: dict[str, Any]
+    headers: dict[str, Any] | None
     serializer: str | None
     compression: str | None
     priority: int
-    _encoder: Producer = field(default_factory=lambda: Producer(None), init=False)
 
     def encode(self, body: Any, message_id: str | None) -> JobMessage:
         """Serialize and compress a body. The message ID defaults to a random one."""
-        encoder, message_id = self._encoder, message_id or uuid4().hex
-        content_type, encoding, data = encoder._encode(
-            to_plain(body, self.serializer), self.serializer, None, None
+        message_id, plain = message_id or _random_id(), to_plain(body, self.serializer)
+        serializer = self.serializer or Producer.serializer
+        content_type, encoding, data = _ENCODER._encode(plain, serializer, None, None)
+        codec = compression_for(body, self.headers, self.compression)
+        encoded, headers = _ENCODER._compressed(
+            data, self.headers, Producer.compression if codec is None else codec
         )
-        compression = compression_for(body, self.headers, self.compression)
-        encoded, headers = encoder._compressed(data, self.headers, compression)
         properties = {
             "content_type": content_type, "content_encoding": encoding, "headers": headers or None,
             "delivery_mode": PERSISTENT_DELIVERY_MODE, "priority": self.priority,
@@ -63,3 +66,8 @@ def compression_for(
     if headers and not isinstance(body, bytes | bytearray | memoryview):
         return compression or headers.get("compression")
     return compression
+
+
+def _random_id() -> str:
+    """Return the equivalent of `uuid4().hex`, in half the time."""
+    return f"{int.from_bytes(os.urandom(16)) & ~UUID_FIXED_BITS | UUID_VERSION_4:032x}"

@@ -46,6 +46,7 @@ class Session:
         """Set once the connection carries acks, which a blocked publish must not hold up."""
         self._publisher: ChannelPool | None = None
         self._opening_publisher = asyncio.Lock()
+        self.on_close: Callable[[], None] = lambda: None
 
     @property
     def blocked(self) -> str | None:
@@ -104,6 +105,7 @@ class Session:
         """Close the connections. If this is cancelled, stop waiting for the broker."""
         if self._stalls is not None:
             self._stalls.close()
+        self.on_close()
         connections = {each.connection for each in (self.pool, self._publisher) if each}
         await asyncio.gather(*map(close_connection, connections))
 
@@ -146,19 +148,32 @@ class Sessions:
             limit = max(seconds / 3, MIN_PROBE_TIMEOUT)  # the next operation can still fail over
             self._probe = asyncio.create_task(drop_if_silent(self._current.connection, limit))
 
+    async def open_session(self) -> Session | None:
+        """Return the current session if it is open, without connecting."""
+        if (current := self._current) is None:
+            return None
+        if current.connection._shell.is_synchronous:
+            await asyncio.sleep(0)  # a series of in-process operations would never yield
+        return current if current.connection.connected and not self._lock.locked() else None
+
     async def retry(
         self,
         attempt: Callable[[Session], Awaitable[None]],
         errors: tuple[type[Exception], ...],
         errback: Errback,
         seconds: float | None = None,
+        first_error: Exception | None = None,
     ) -> None:
         """Run an operation in the current session, and again after each of the given errors.
 
         `seconds` is the timeout that the caller enforces, within which all URLs should be tried.
+        `first_error` is the result of the first attempt, if the caller has already made it.
         """
+        earlier = [] if first_error is None else [first_error]
 
         async def connect_and_attempt(limit: float | None) -> None:
+            if earlier:
+                raise earlier.pop()
             await attempt(await self._open(limit, seconds))
 
         settings, now = self._connect.settings, asyncio.get_running_loop().time

@@ -307,6 +307,8 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
         """Wait for the confirm of a publish; see `Shell.confirmed`."""
+        if not channel.confirms.is_pending(number):
+            return channel.confirms.take(number)
         if stall_timeout is None:
             confirm = channel.confirmed(number)
         else:

@@ -28,7 +28,7 @@ from .bulk import BulkSend
 from .calls import Call, Calls
 from .job_control import JobControl
 from .requests import Requests
-from .sending import Sender
+from .sending import BlockingSender, Sender
 
 T = TypeVar("T")
 
@@ -71,6 +71,7 @@ class RpcClient(JobControl):
         self._options = connection_options
         self._error_classes = {each.__name__: each for each in raises}
         self._by_loop: dict[asyncio.AbstractEventLoop, _LoopState] = {}
+        self._blocking_sender: BlockingSender | None = None
 
     @overload
     async def call(
@@ -246,8 +247,13 @@ class RpcClient(JobControl):
             state.sender = Sender(self._sessions())
         return state.sender
 
-    async def _send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
-        await self._sender().send(outgoing, messages)
+    async def _send_for_thread(
+        self, outgoing: Outgoing, messages: list[JobMessage], spent: float = 0
+    ) -> None:
+        """Send for a blocking client, which discards this object when it is closed."""
+        if self._blocking_sender is None:
+            self._blocking_sender = self._state().sender = BlockingSender(self._sessions())
+        await self._blocking_sender.send(outgoing, messages, spent)
 
     def _job_requests(self) -> Requests:
         state = self._state()
@@ -310,7 +316,8 @@ def prepare_send(  # noqa: PLR0913 -- the options of `send`
     check_timeout(timeout)
     return Outgoing(
         name_of(queue), queue if isinstance(queue, Queue) else None, parse_delay(delay), timeout,
-        copied(application_headers(headers)), serializer, compression, _checked_priority(priority),
+        copied(application_headers(headers)) if headers else None, serializer, compression,
+        _checked_priority(priority),
     )  # fmt: skip
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import TypeVar
 
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
@@ -21,14 +22,20 @@ class Requests:
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._pending: set[asyncio.Task[None]] = set()
+        self._pending: set[asyncio.Timeout] = set()
+        """The time limits of the operations, which run in their callers' tasks."""
+        self._one_ended = asyncio.Event()
         self.closed = asyncio.Event()
         self._task = asyncio.create_task(self._clean_up_when_closed())
 
     async def perform(
-        self, attempt: Callable[[Session], Awaitable[T]], seconds: float | None, failure: str
+        self,
+        attempt: Callable[[Session], Awaitable[T]],
+        seconds: float | None,
+        failure: str,
+        spent: float = 0,
     ) -> T:
-        """Run an operation for at most `seconds`. `failure` begins the text of the timeout."""
+        """Run an operation for the rest of `seconds`. `failure` begins the text of the timeout."""
         if self.closed.is_set():
             raise closed_error()
         reason = self.timeout_reason
@@ -41,31 +48,42 @@ class Requests:
         async def run(session: Session) -> None:
             results.append(await attempt(session))
 
-        task = asyncio.create_task(self._sessions.retry(run, TEMPORARY_ERRORS, on_error, seconds))
-        self._pending.add(task)
-        task.add_done_callback(self._pending.discard)
+        limit = asyncio.timeout(None if seconds is None else seconds - spent)
         try:
-            done, _ = await asyncio.wait([task], timeout=seconds)
+            async with limit:
+                self._pending.add(limit)
+                first_error = None
+                if (session := await self._sessions.open_session()) is not None:
+                    try:  # the retry loop costs as much as the attempt
+                        return await attempt(session)
+                    except TEMPORARY_ERRORS as error:
+                        first_error = error
+                await self._sessions.retry(run, TEMPORARY_ERRORS, on_error, seconds, first_error)
+                return results[0]
+        except TimeoutError:
+            if not limit.expired():
+                raise
         finally:
-            task.cancel()
-        if not done:
-            self._sessions.on_timeout(seconds or 0)
-            if (blocked := self._sessions.blocked) is not None:
-                reason = f"{reason}: {blocked}"
-            raise TimeoutError(f"{failure} within {seconds:g} seconds: {reason}")
-        if task.cancelled():
+            self._pending.discard(limit)
+            self._one_ended.set()
+        if self.closed.is_set():
             raise closed_error()
-        task.result()
-        return results[0]
+        self._sessions.on_timeout(seconds or 0)
+        if (blocked := self._sessions.blocked) is not None:
+            reason = f"{reason}: {blocked}"
+        raise TimeoutError(f"{failure} within {seconds:g} seconds: {reason}")
 
     async def _clean_up_when_closed(self) -> None:
         try:
             await self.closed.wait()
         finally:
             self.closed.set()
-            for task in self._pending:
-                task.cancel()
-            await asyncio.gather(*self._pending, return_exceptions=True)
+            for limit in self._pending:
+                if not limit.expired():
+                    limit.reschedule(-inf)
+            while self._pending:
+                self._one_ended.clear()
+                await self._one_ended.wait()
             await self._sessions.close()
 
     async def close(self) -> None:

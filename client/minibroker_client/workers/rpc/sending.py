@@ -8,6 +8,7 @@ from ...queue import Queue
 from ..dialects.declarations import declare_work_queue
 from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session, Sessions, memory_broker_name
+from .direct import DirectSender, open_direct_sender
 from .requests import Requests
 
 
@@ -23,11 +24,12 @@ class Sender(Requests):
         self._last_reached: tuple[Session, str] | None = None
         """The queue that has most recently confirmed a message."""
 
-    async def send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
+    async def send(self, outgoing: Outgoing, messages: list[JobMessage], spent: float = 0) -> None:
         """Publish messages in order, and the unconfirmed ones again after a connection error."""
         subject = "the message" if len(messages) == 1 else "a batch of messages"
         failure = f"{subject} for queue {outgoing.queue!r} was not confirmed"
-        await self.perform(partial(self._attempt, outgoing, messages), outgoing.timeout, failure)
+        attempt = partial(self._attempt, outgoing, messages)
+        await self.perform(attempt, outgoing.timeout, failure, spent)
 
     async def _attempt(
         self, outgoing: Outgoing, messages: list[JobMessage], session: Session
@@ -59,8 +61,33 @@ class Sender(Requests):
             else:
                 await session.pool.send_batch(queue, messages)
 
-        declared_on, definition = self._declared.get(queue, (None, None))
-        is_current = declared_on is session and definition is outgoing.definition
-        if outgoing.definition is not None and not is_current:
+        if self._must_declare(outgoing, session):
             await declare()
         await session.dialect.publish_or_declare(queue, publish, declare)
+
+    def _must_declare(self, outgoing: Outgoing, session: Session) -> bool:
+        declared_on, definition = self._declared.get(outgoing.queue, (None, None))
+        is_current = declared_on is session and definition is outgoing.definition
+        return outgoing.definition is not None and not is_current
+
+
+class BlockingSender(Sender):
+    """The sender of a blocking client, which bypasses the event loop where it can."""
+
+    _direct: tuple[Session, DirectSender | None] | None = None
+
+    def try_send(self, outgoing: Outgoing, message: JobMessage) -> bool:
+        """Send a message from another thread, or return `False` if that requires `send`."""
+        session, direct = self._direct or (None, None)
+        if session is None or direct is None or outgoing.delay:
+            return False
+        return not self._must_declare(outgoing, session) and direct.try_send(outgoing, message)
+
+    async def _attempt(
+        self, outgoing: Outgoing, messages: list[JobMessage], session: Session
+    ) -> None:
+        # A client that sends only once has no use for another thread.
+        is_reused = self._last_reached is not None and self._last_reached[0] is session
+        await super()._attempt(outgoing, messages, session)
+        if is_reused and (self._direct is None or self._direct[0] is not session):
+            self._direct = session, open_direct_sender(session)

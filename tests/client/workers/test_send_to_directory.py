@@ -1,0 +1,140 @@
+"""Sends to an in-process data directory, which a blocking client makes without its event loop."""
+
+import gc
+import threading
+from contextlib import closing
+
+import pytest
+
+from minibroker import Broker
+from minibroker.storage.segments.filesystem import DiskFile
+from minibroker_client import Connection, Queue, RpcClient
+from minibroker_client.exceptions import ConnectionLost, MessageNacked, SendManyError
+
+from ...support.waiting import TIMEOUT, wait_until
+from .flavours import Gate, take_all
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with Broker(data=tmp_path / "data") as broker:
+        yield broker
+
+
+@pytest.fixture
+def client(broker):
+    with closing(warmed_up(RpcClient(broker))) as client:
+        yield client
+
+
+@pytest.fixture
+def stall(broker, monkeypatch):
+    """Return a function that makes one kind of file operation wait for a gate."""
+    gate = Gate()
+
+    def start(name="sync"):
+        method = getattr(DiskFile, name)
+        monkeypatch.setattr(DiskFile, name, lambda *args: method(*gate(args)))
+        return gate
+
+    yield start
+    gate.open()
+
+
+def warmed_up(client):
+    for _ in range(2):
+        client.send("other", 0)
+    return client
+
+
+def bodies(url):
+    return [each.payload for each in take_all(url, "jobs")]
+
+
+def sending_threads():
+    return {each for each in threading.enumerate() if each.name == "minibroker-send"}
+
+
+@pytest.mark.parametrize("operation", ["write", "sync"])
+def test_timeout_ends_the_wait_for_a_stalled_disk(broker, flavour, stall, operation):
+    rpc = warmed_up(flavour.rpc(broker))
+    rpc.send("jobs", 0)
+    disk = stall(operation)
+    for number in (1, 2):  # the second time, the disk is already stalled
+        with pytest.raises(TimeoutError, match=r"'jobs' was not confirmed within 0\.02 seconds"):
+            rpc.send("jobs", number, timeout=0.02)
+        disk.wait_for(1)
+    with pytest.raises(SendManyError, match="TimeoutError") as caught:
+        rpc.send_many("jobs", [3], timeout=0.02)
+    assert caught.value.confirmed == []
+    disk.open()
+    rpc.send("jobs", 4)
+    found = bodies(broker)  # a message whose send has timed out may be missing
+    assert (found[0], found[-1], sorted(set(found))) == (0, 4, found)
+
+
+def test_send_returns_only_after_a_sync_that_bypasses_the_loop(client, stall, pool):
+    disk = stall()
+    send = pool.submit(client.send, "other", 1)
+    disk.wait_for(1)
+    assert sending_threads()
+    assert not send.done()
+    disk.open()
+    assert send.result(TIMEOUT)
+
+
+def test_close_fails_a_send_that_waits_for_the_disk(client, stall, pool):
+    disk = stall()
+    send = pool.submit(client.send, "other", 1, timeout=None)
+    disk.wait_for(1)
+    client.close()
+    assert isinstance(send.exception(TIMEOUT), ConnectionLost)
+    disk.open()
+
+
+@pytest.mark.parametrize("queue", ["jobs", Queue("jobs", max_priority=3)], ids=["name", "Queue"])
+def test_missing_queue_is_declared(broker, client, queue):
+    with Connection(broker) as connection:
+        for number in range(2):
+            client.send(queue, number)
+            assert bodies(broker) == [number]
+            connection.default_channel.queue_delete("jobs")
+
+
+def test_options_of_a_send_apply(broker, client):
+    full = Queue("jobs", max_length=1, queue_arguments={"x-overflow": "reject-publish"})
+    client.send(full, 1)
+    with pytest.raises(MessageNacked):
+        client.send(full, 2)
+    client.send(full, 3, delay=3600)
+    assert bodies(broker) == [1]
+
+
+def test_client_reconnects(broker, client):
+    for number in range(6):
+        client.send("jobs", number)
+        for connection in list(broker.vhosts["/"].connections) if number % 3 == 0 else ():
+            connection.close()
+    assert bodies(broker) == list(range(6))
+
+
+def test_threads_share_a_client(broker, client, pool):
+    list(pool.map(lambda number: client.send("jobs", number), range(64)))
+    assert sorted(bodies(broker)) == list(range(64))
+
+
+@pytest.mark.parametrize("is_closed", [True, False], ids=["closed", "collected"])
+def test_thread_and_directory_are_released_with_the_client(tmp_path, is_closed):
+    before = sending_threads()
+    client = warmed_up(RpcClient(tmp_path.as_uri()))
+    threads = sending_threads() - before
+    assert threads
+    if is_closed:
+        client.close()
+    else:
+        loops = [thread._thread for thread, _ in client._by_process.values()]
+        del client
+        gc.collect()
+        wait_until(lambda: not loops[0].is_alive())
+    assert not threads & sending_threads()
+    Broker(data=tmp_path).close()
