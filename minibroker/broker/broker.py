@@ -84,7 +84,7 @@ WORK_BATCH_SIZE = 256
 get the lock.
 """
 OVERDUE_AT_OPENING = 1000
-"""The number of overdue messages that opening releases itself. The timer thread does the rest."""
+"""The overdue messages that opening releases for each queue. The timer thread does the rest."""
 CLOSE_CALLBACK = "an on_close callback"
 SEGMENT_SIZE = 64 << 20  # a copy of the log's default, so that storage is imported only when used
 _DEFAULT_STORAGE_SETTINGS = "always", None, SEGMENT_SIZE, None, None, None

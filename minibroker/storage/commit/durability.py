@@ -9,12 +9,14 @@ import os
 import sys
 import threading
 import weakref
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
 from ...errors import InternalError, LogError
 from ...model.broker_model import BrokerModel
+from ...model.timers import RETRY_DELAY, Timer
 from ..journal import checkpoint as checkpoints
 from ..journal.journal_records import JournalRecord
 from ..journal.log_clock import LogClock
@@ -27,6 +29,9 @@ from ..segments.reserve import DISK_FULL_ERRNOS, RESERVE_FILE
 from .committer import COMPRESSION_THRESHOLD, Committer
 from .options import DiskLimits, DurabilityOptions, SyncPolicy
 from .writer import NO_PROCESS, logger
+
+MAX_BACKLOGS_AT_OPENING = 10
+"""Opening releases at most this many times as many messages as one timer may."""
 
 
 class Durability:
@@ -74,31 +79,44 @@ class Durability:
         _register_child_finalizers()
 
     def run_overdue_timers(self, limit: int) -> None:
-        """Run the timers that came due while the log was closed, for about `limit` messages.
+        """Run the timers that came due while the log was closed, each for about `limit` messages.
 
-        Called with the broker lock held, before any other thread can use the broker. The remaining
-        timers become the timer thread's backlog. Large amounts of resulting changes are committed
-        along the way to limit memory use. After a Ctrl-C, nothing more is written and the directory
-        lock is released.
+        One queue's backlog therefore does not hold up the few messages of another. The remainder
+        becomes the timer thread's backlog.
+
+        Called with the broker lock held, before any other thread can use the broker. Large amounts
+        of resulting changes are committed along the way to limit memory use. After a Ctrl-C,
+        nothing more is written and the directory lock is released.
         """
         model, journal = self.clock.model, self.committer.journal
-        now = model.now()
-        due = True
+        timers, now, left = model.timers, model.now(), MAX_BACKLOGS_AT_OPENING * limit
+        released: Counter[Timer] = Counter()
+        unfinished: set[Timer] = set()
+        # `x-expires` must not delete a queue whose messages are waiting to be dead-lettered.
+        queues = (each for vhost in model.vhosts.values() for each in vhost.queues.values())
+        expiries = {each.expiry_timer for each in queues if each.expiry_timer is not None}
         with ExitStack() as on_failure:
             on_failure.callback(self._release_files)
-            while due and limit > 0:
-                dropped = len(journal.dropped)
-                try:
-                    due = model.timers.run_next(now)
-                except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
-                    model.on_error("running an overdue timer at startup (will be retried)", error)
-                limit -= max(len(journal.dropped) - dropped, 1)
-                self.committer.commit_if_backlogged()
+            while left > 0 and (timer := timers.first_due(now, unfinished)) is not None:
+                if released[timer] >= limit:
+                    unfinished.add(timer)
+                elif unfinished and timer in expiries:
+                    timer.set(now + RETRY_DELAY)
+                else:
+                    dropped = len(journal.dropped)
+                    try:
+                        timers.run(timer, now)
+                    except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
+                        model.on_error(
+                            "running an overdue timer at startup (will be retried)", error
+                        )
+                    count = max(len(journal.dropped) - dropped, 1)
+                    released[timer] += count
+                    left -= count
+                    self.committer.commit_if_backlogged()
             on_failure.pop_all()
-        if due:
-            # `x-expires` must not delete a queue whose messages are waiting to be dead-lettered.
-            queues = (each for vhost in model.vhosts.values() for each in vhost.queues.values())
-            model.timers.start_backlog(now, filter(None, (each.expiry_timer for each in queues)))
+        if timers.first_due(now, ()) is not None:
+            timers.start_backlog(now, expiries)
 
     def require_fsync(self, policy: str) -> None:
         """Switch to the fsync policy `policy` if it is stronger than the current one. Thread-safe.

@@ -210,6 +210,8 @@ def backlog(request, world, channel, clock, monkeypatch) -> Iterator[tuple[Broke
             channel.publish("later", "", b"%d" % number, properties)
         else:
             channel.publish("", "q", b"%d" % number, persistent(expiration=str(1 + number)))
+    channel.declare_queue("small", durable=True)
+    channel.publish("", "small", b"", persistent(expiration="999"))
     world.close()
     late = StallingClock(clock.now() + 1_000)
     with Broker(data=world.files, clock=late) as broker:
@@ -228,7 +230,17 @@ def test_a_backlog_arrives_in_order_after_opening(backlog) -> None:
     assert bodies == [b"%d" % number for number in range(BACKLOG)]
     late.time += 5_000
     broker._run_due(late.time)
-    assert set(broker.vhosts["/"].queues) == {"dead"}
+    assert set(broker.vhosts["/"].queues) == {"dead", "small"}
+
+
+def test_a_backlog_does_not_hold_up_a_small_queue(backlog) -> None:
+    broker, _ = backlog
+    assert broker.vhosts["/"].queues["small"].message_count == 0
+
+
+def test_a_purge_includes_the_backlog(backlog) -> None:
+    broker, _ = backlog
+    assert broker.connect().channel().purge_queue("dead") == BACKLOG
 
 
 def test_a_backlog_takes_turns_with_later_timers(backlog) -> None:
