@@ -28,8 +28,8 @@ from .queues import BaseQueue, Entry, Queue, QuorumQueue
 
 if TYPE_CHECKING:
     from ..common.job_requests import JobRequest
-    from .access import Access
     from .broker_model import BrokerModel
+    from .connection import Connection
     from .vhost import VHost
 
 DELAY_NAME = re.compile(r"(?P<queue>.+)\.delay(?:\.p[0-9]+)?\.(?P<stage>\w+)", re.DOTALL)
@@ -108,17 +108,21 @@ class JobQueue:
         }
 
 
-def check_access(access: Access, request: JobRequest) -> None:
-    """Raise `AccessRefused` unless the user has the permissions for a request.
+def check_access(connection: Connection, request: JobRequest) -> None:
+    """Raise `AccessRefused` or `ResourceLocked` unless a connection may make a request.
 
     The work queue's permission covers its timers, stages and retry queues. Failed jobs require the
     same permissions as peeking at, purging or requeueing their queue.
     """
+    access, vhost, dead = connection.access, connection.vhost, request.queue + DEAD_SUFFIX
     access.check("read", "queue", request.queue)
     if "failed" in request.states:
-        access.check("read", "queue", request.queue + DEAD_SUFFIX)
+        access.check("read", "queue", dead)
     if request.operation == "retry":
         access.check("write", "exchange", "")
+    for state, name in ("ready", request.queue), ("running", request.queue), ("failed", dead):
+        if state in request.states and name in vhost.queues:
+            vhost.declarations.queue(name, connection)  # it may be exclusive
 
 
 def job_features(broker: BrokerModel) -> str:

@@ -42,7 +42,7 @@ class JobRequests:
 
         Raises `AMQPError` if the request is rejected.
         """
-        check_access(channel.connection.access, _parse(method))
+        check_access(channel.connection, _parse(method))
         if len(self._pending) >= MAX_PENDING:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:

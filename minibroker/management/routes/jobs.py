@@ -46,8 +46,8 @@ def _perform(request: ApiRequest, job_request: JobRequest) -> JobResult:
         with vhost.lock:
             if not any(JobQueue.find(vhost, job_request.queue).counts().values()):
                 request.queue()  # raises
-    with request.channel() as channel:
-        check_access(channel.connection.access, job_request)
+    with request.channel() as channel, vhost.lock:
+        check_access(channel.connection, job_request)
     return request.broker.contents._run_job_request(job_request, vhost.name)
 
 

@@ -15,7 +15,7 @@ from minibroker.model import dead_letter
 from minibroker.model.jobs import JobQueue
 from minibroker.wire.properties import Properties
 from minibroker_client import Queue, RpcClient
-from minibroker_client.exceptions import PreconditionFailed
+from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
 from minibroker_client.workers.rpc import job_control
 
 DAY = 86_400
@@ -357,3 +357,12 @@ def test_loop_over_failed_jobs_retries_each_once_without_searching_the_rest(
         put(channel, "jobs.dead", "later")
     parts = JobQueue.find(broker.vhosts["/"], "jobs")
     assert list(retry_job(parts, "a")) == [] != list(retry_job(parts, "missing"))
+
+
+def test_another_connection_s_exclusive_queue_cannot_be_read_or_purged(channel, rpc):
+    channel.declare_queue("jobs", exclusive=True)
+    put(channel, "jobs", "a")
+    for call in (rpc.jobs, rpc.purge):
+        with pytest.raises(ResourceLocked):
+            call("jobs")
+    assert (rpc.job_counts("jobs")["ready"], list(rpc.delayed_jobs("jobs"))) == (1, [])

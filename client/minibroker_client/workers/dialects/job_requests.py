@@ -99,7 +99,7 @@ class LocalJobs:
         """Return a page and its `next` value, the counts, or the number of changed jobs."""
         executor = DaemonExecutor()  # the default one rejects calls once the main thread has ended
         try:
-            check_access(self._connection.access, request)
+            check_access(self._connection, request)
             running = executor.submit(self._contents._run_job_request, request, self._vhost)
             result = await asyncio.wrap_future(running)
         except MiniBrokerError as error:
