@@ -24,7 +24,7 @@ from ..common.worker_headers import (
     TIMER,
 )
 from .exchanges import DelayedExchange
-from .queues import BaseQueue, Entry, Queue, QuorumQueue
+from .queues import BaseQueue, Queue, QuorumQueue
 
 if TYPE_CHECKING:
     from ..common.job_requests import JobRequest
@@ -90,20 +90,15 @@ class JobQueue:
         """The queues in which a worker's retries wait."""
         return [self.vhost.queues[each.holder.name] for each in self.places if each.stage is None]
 
-    @property
-    def delayed_retries(self) -> list[Entry]:
-        """The requeued jobs that a quorum work queue itself delays."""
-        return list(self.work.delayed) if isinstance(self.work, QuorumQueue) else []
-
     def counts(self) -> dict[JobState, int]:
         """Count the jobs in each state, without reading any message."""
         work, postponed = self.work, _count_postponed(self.vhost)
+        own_retries = len(work.delayed) if isinstance(work, QuorumQueue) else 0
         return {
             "delayed": sum(_count_in(place.holder, postponed) for place in self.delays),
             "ready": 0 if work is None else work.message_count,
             "running": 0 if work is None else work.unacked,
-            "retrying": len(self.delayed_retries)
-            + sum(_count_in(each, postponed) for each in self.retry_queues),
+            "retrying": own_retries + sum(_count_in(each, postponed) for each in self.retry_queues),
             "failed": 0 if self.dead is None else self.dead.message_count,
         }
 

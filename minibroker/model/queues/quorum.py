@@ -415,14 +415,26 @@ class QuorumQueue(Queue):
         timer.clear()
         return entry
 
-    def purge(self) -> int:
-        """Remove all ready, delayed and held entries, and return their number."""
-        count = len(self.delayed) + len(self.held)
-        for letter in list(self.held.values()):
-            self.settle(self.release(letter))
+    def purge_delayed(self) -> int:
+        """Remove only the entries that await a delayed retry, and return their number."""
+        count = len(self.delayed)
+        if self.observer is not None:
+            for entry in self.delayed:
+                self.observer.on_move(entry, entry.published, (), False)
+        self._discard_delayed()
+        return count
+
+    def _discard_delayed(self) -> None:
         for entry, timer in self.delayed.items():
             timer.clear()
             self.settle(entry)
         self.discarded += len(self.delayed)
         self.delayed.clear()
+
+    def purge(self) -> int:
+        """Remove all ready, delayed and held entries, and return their number."""
+        count = len(self.delayed) + len(self.held)
+        for letter in list(self.held.values()):
+            self.settle(self.release(letter))
+        self._discard_delayed()
         return super().purge() + count

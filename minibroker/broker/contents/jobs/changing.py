@@ -9,7 +9,7 @@ from ....common.job_requests import JobState
 from ....errors import PreconditionFailed
 from ....model.contents import Moved
 from ....model.jobs import JobQueue
-from ....model.queues import Queue
+from ....model.queues import Queue, QuorumQueue
 from ....model.queues.restrictions import check_purge
 from ..move import Move
 from ..targets import MoveTarget, to_work_queue
@@ -58,9 +58,8 @@ def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:
         count += sum(place.holder.purge() for place in parts.delays)
     if "retrying" in states:
         count += sum(queue.purge() for queue in parts.retry_queues)
-        for entry in parts.delayed_retries:
-            Move(parts.vhost, entry.queue, None, [entry.seq]).step()
-            count += 1
+        if isinstance(work, QuorumQueue):
+            count += work.purge_delayed()
     if "ready" in states and isinstance(work, Queue):
         count += Queue.purge(work)  # a quorum queue's own method also removes its delayed retries
     if "failed" in states and parts.dead is not None:
