@@ -1192,6 +1192,8 @@ class Channel:
             self._unacked.clear()
             self.connection._discard_pending(self)
             self._settle_and_resume(Settlement(entries, "recover", requeue=True))
+            if self._evicted:
+                settle_evicted(self, 0, multiple=True)
         self._wait_for_settlements()
 
     def accept(self, tags: Iterable[int]) -> None:

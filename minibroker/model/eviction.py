@@ -76,7 +76,7 @@ def _drop_delivery(entry: Entry, consumer: Consumer) -> bool:
 def settle_evicted(channel: Channel, tag: int, multiple: bool) -> None:
     """Restore the prefetch credit of evicted deliveries, which their bridge has now settled."""
     evicted = channel._evicted
-    for each in [each for each in evicted if each <= tag] if multiple else [tag]:
+    for each in [each for each in evicted if each <= tag or not tag] if multiple else [tag]:
         if (consumer := evicted.pop(each, None)) is not None:
             consumer.credit += 1
             consumer.max_credit += 1

@@ -198,6 +198,16 @@ def test_messages_that_a_bridge_holds_are_dropped_first(world, kind, ending):
     assert 30 < kept[0] < 55 if ending in {"requeue", "close"} else kept[0] == 80
 
 
+@pytest.mark.parametrize("settle_all", [lambda it: it.ack(0, multiple=True), Channel.recover])
+def test_settling_all_deliveries_restores_the_credit_of_dropped_ones(world, settle_all):
+    start(world)
+    channel = consume(world, is_bridge=True)
+    put(world, "readings", range(100))
+    assert channel.consumers["link"].max_credit < 80
+    settle_all(channel)
+    assert channel.consumers["link"].max_credit == 80
+
+
 def test_messages_that_another_consumer_holds_are_kept(world):
     start(world)
     channel = consume(world, is_bridge=False)
