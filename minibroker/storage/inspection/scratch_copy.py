@@ -34,6 +34,7 @@ class ScratchCopy:
         self._directory, self._cleanup = directory, cleanup
         files = disk_file_system(directory)
         while True:  # until no application has written in the meantime
+            directory.stat()  # raises if it has been deleted
             with lock_read_only(directory):  # An application that starts in this moment fails.
                 pass
             with suppress(FileNotFoundError):
