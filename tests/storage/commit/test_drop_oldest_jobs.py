@@ -3,6 +3,7 @@
 import pytest
 
 from minibroker.errors import PreconditionFailed, PublisherBlocked
+from minibroker.model.channel import Channel
 from minibroker_client.workers.dialects.declarations import DELAY_QUEUE
 
 from ...broker.durable_state import assert_usage_counts
