@@ -574,7 +574,8 @@ class Broker:
 
     def _import_features(self) -> None:
         """Import the modules that requests may need, before clients use up the file descriptors."""
-        for name in (".contents", ".dry_run", "..storage.journal.journal_records"):
+        storage = ("..storage.journal.journal_records", "..storage.commit.dropping")
+        for name in (".contents", ".dry_run", *storage):
             import_module(name, __package__)
 
     def _remove_close_callback(self, callback: Callable[[], None]) -> None:

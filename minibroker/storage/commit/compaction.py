@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
+from typing import TYPE_CHECKING
 
 from ...common.failures import describe_error
 from ...common.signals import raised_by_signal_handler
@@ -21,9 +22,11 @@ from ..journal.opening import OpenedLog
 from ..segments.rewrite import Rewrite, select_for_rewrite
 from ..segments.segment import Segment
 from .disk_space import CHECKPOINT_BYTES_PER_ENTRY
-from .dropping import Dropper
 from .pacing import Pacer
 from .writer import LogWriter
+
+if TYPE_CHECKING:
+    from .dropping import Dropper
 
 REWRITE_RATE = 32 << 20
 """Maximum rewrite rate, in bytes per second, while the log is within its size target."""
@@ -73,7 +76,8 @@ class Compactor:
         self._next_full_disk_checkpoint = 0.0
         self._syncs_seen = -1
         """The number of fsyncs at the time of the last compaction run."""
-        self.dropper = Dropper(writer)
+        self.dropper: Dropper | None = None
+        """Created once the `drop_oldest` queues must make room."""
         self._drops_again = False
         """Whether the last round of drops has left the log too close to its size limit."""
         self._deletable: list[str] = []
@@ -113,9 +117,9 @@ class Compactor:
         elif not writer.failed:
             self.compact()
         self._drops_again = False
-        while not writer.failed and self.dropper.is_needed:
+        while not writer.failed and (dropper := self._needed_dropper()) is not None:
             if not (self._drop_for_space() and self.space.must_drop):
-                self.dropper.on_done()
+                dropper.on_done()
                 return
             if self.log.concurrent:  # The worker continues after the next commit.
                 self._drops_again = True
@@ -247,11 +251,19 @@ class Compactor:
         while (self.space.must_drop or self._rewrite is not None) and self._rewrite_step():
             pass
         self.writer.check_space()
-        segments = self.dropper.drop_round() if self.dropper.is_needed else []
+        dropper = self._needed_dropper()
+        segments = [] if dropper is None else dropper.drop_round()
         for segment in segments:
             self._reclaim(segment)
         self.writer.check_space()
         return bool(segments)
+
+    def _needed_dropper(self) -> Dropper | None:
+        if self.dropper is None and self.space.must_drop:
+            from .dropping import Dropper  # noqa: PLC0415 -- most programs never drop
+
+            self.dropper = Dropper(self.writer)
+        return self.dropper if self.dropper is not None and self.dropper.is_needed else None
 
     def _reclaim(self, segment: Segment) -> None:
         """Free a segment's unused space, even if other queues keep most of the segment live."""

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
+from ...common.lazy_imports import LazyModule
 from ...errors import PublisherRefused
 from ...model.connection import Connection
 from ..journal.journal import MAX_BATCH_BYTES, Journal
@@ -18,7 +20,11 @@ from ..segments.log import MAX_PREALLOCATION
 from ..segments.reserve import BLOCK, DiskReserve, FilesWithReserve
 from ..segments.space import Sizes, capacity_of, free_space
 from .options import NO_LIMITS, DiskLimits, DurabilityOptions
-from .usage import Holder, describe_holder, is_visible, largest_holder
+
+if TYPE_CHECKING:
+    from . import usage
+else:
+    usage = LazyModule("minibroker.storage.commit.usage")
 
 UNLIMITED = 1 << 62
 CHECK_INTERVAL, FULL_CHECK_INTERVAL = 1.0, 0.2
@@ -66,7 +72,7 @@ class DiskSpace:
         self.drop_obstacle = ""
         """The reason why the `drop_oldest` queues cannot free any space, if they cannot."""
         self._is_at_limit = False
-        self._holder: tuple[Holder, int] | None = None
+        self._holder: tuple[usage.Holder, int] | None = None
         """The result of `largest_holder`, which each blocked publisher requests."""
         self._holder_expires = 0.0
         journal.clock.model.flow_control.explain_space = self.explain
@@ -181,12 +187,12 @@ class DiskSpace:
         if self.shortage is None:
             return []
         if (now := self._now()) >= self._holder_expires:
-            self._holder = largest_holder(self._journal.clock.model)
+            self._holder = usage.largest_holder(self._journal.clock.model)
             self._holder_expires = now + CHECK_INTERVAL
         parts: list[str] = []
-        if self._holder is not None and is_visible(self._holder[0], client):
+        if self._holder is not None and usage.is_visible(self._holder[0], client):
             named = self.limits.drop_oldest if self._is_at_limit else None
-            parts.append(describe_holder(*self._holder, named))
+            parts.append(usage.describe_holder(*self._holder, named))
         if self._is_at_limit and self.drop_obstacle:
             parts.append(f"drop_oldest cannot help: {self.drop_obstacle}")
         return parts

@@ -248,7 +248,8 @@ class Durability:
         if error is None:
             compactor.run_guarded(compactor.finish)
         compactor.close()
-        compactor.dropper.log_drops()
+        if compactor.dropper is not None:
+            compactor.dropper.log_drops()
         writer.space.close()
         if isinstance(error, DirectoryGone):  # Tests often delete their directory before closing.
             logger.warning("the data directory was closed without saving: %s", error)
