@@ -123,7 +123,7 @@ export class Jobs {
     return h(
       "section",
       null,
-      h("div", { class: "bar section-head" }, h("h2", null, "Jobs"), this.tabs(counts)),
+      h("div", { class: "bar section-head" }, h("h2", null, state ? `${TITLES[state]} jobs (${count(counts[state])})` : "Jobs"), this.tabs(counts)),
       this.error && h("p", { class: "error", role: "alert" }, `Cannot load the jobs: ${this.error} `, button("Retry", () => this.reload(), "small")),
       this.rows && this.table(),
       (cursors.length > 1 || next !== null || canPurge) &&

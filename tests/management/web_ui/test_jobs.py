@@ -21,7 +21,7 @@ def test_delayed_jobs_are_shown_under_their_queue_and_cancelled(open_page, url, 
     expect(rows).to_contain_text(["in 5 h<b>a/1</b><i>last</i>"])
     page.get_by_role("button", name="Cancel job").click()
     page.get_by_role("button", name="Remove the job").click()
-    expect(page.get_by_role("button", name="Delayed (10)")).to_be_visible()
+    expect(page.get_by_role("heading", name="Delayed jobs (10)")).to_be_visible()
     page.get_by_role("button", name="Earlier jobs").click()
     expect(rows.first).to_contain_text('{"order": 0}')
 
