@@ -29,6 +29,7 @@ def test_the_public_tests_of_a_release_pass(release, tmp_path):
     for name in ("released_run.py", "differences.toml"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
     env = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST_")}
+    env.pop("MINIBROKER_REQUIRE_SERVERS", None)  # some tests need the Git history, which is absent
     if shell := shutil.which("chromium-headless-shell"):  # the releases look only for `chromium`
         (tmp_path / "bin").mkdir()
         (tmp_path / "bin/chromium").symlink_to(shell)
