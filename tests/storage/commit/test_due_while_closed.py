@@ -282,12 +282,12 @@ def test_timer_failure_while_opening_does_not_prevent_opening(
     channel.publish("", "q", b"m", PERSISTENT)
     world.close()
     clock.advance("1m")
-    run, failures = Timers.run_next, [OSError(errno.EMFILE, "too many")]
+    run, failures = Timers.run, [OSError(errno.EMFILE, "too many")]
 
-    def run_next(timers: Timers, now: int) -> bool:
+    def fail_once(*arguments: Any) -> None:
         if failures:
             raise failures.pop()
-        return run(timers, now)
+        run(*arguments)
 
-    monkeypatch.setattr(Timers, "run_next", run_next)
-    assert ready(world) == {"dead": 1}
+    monkeypatch.setattr(Timers, "run", fail_once)
+    assert (ready(world), failures) == ({"dead": 1}, [])

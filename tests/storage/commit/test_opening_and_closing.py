@@ -101,13 +101,15 @@ def test_ctrl_c_during_overdue_timers_leaves_the_directory_unlocked_and_intact(
     with Broker(data=tmp_path, clock=clock) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
+        channel.publish("", "q", b"overdue", PERSISTENT.replace(expiration="1000"))
         channel.publish("", "q", b"kept", PERSISTENT)
+    clock.advance(2)
 
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched:
-        patched.setattr(Timers, "run_next", interrupt)
+        patched.setattr(Timers, "run", interrupt)
         with pytest.raises(KeyboardInterrupt) as interrupted:  # keeps the stack frames alive
             Broker(data=tmp_path, clock=clock)
     with Broker(data=tmp_path, clock=clock) as broker:
