@@ -19,6 +19,7 @@ from minibroker import Broker, shared
 from minibroker.errors import LogLocked
 
 from ..support.forking import FORK_MARKS, run_in_fork
+from ..support.freezing import freeze
 from ..support.waiting import TIMEOUT
 
 kombu: Any = import_module("kombu")
@@ -199,7 +200,8 @@ def test_operations_wait_for_the_broker_and_survive_its_death(url: str, tmp_path
         return int((tmp_path / "lock").read_text().splitlines()[0])
 
     unconfirmed = kombu.Connection(url, transport_options={"confirm_publish": False})
-    with kombu.Connection(url) as confirmed, unconfirmed, confirmed.clone() as third:
+    confirmed = kombu.Connection(url, connect_timeout=TIMEOUT)  # it starts the broker process
+    with confirmed, unconfirmed, confirmed.clone() as third:
         first, second = fill(confirmed, 2), fill(unconfirmed, 0)
         operations = [
             lambda: first.put("confirmed"),
@@ -207,7 +209,7 @@ def test_operations_wait_for_the_broker_and_survive_its_death(url: str, tmp_path
             fill(third, 0).get_nowait().ack,
         ]
         threads = [threading.Thread(target=each) for each in operations]
-        os.kill(broker_pid(), signal.SIGSTOP)
+        freeze(broker_pid())
         try:
             for thread in threads:
                 thread.start()

@@ -11,6 +11,7 @@ import pytest
 
 from minibroker import shared
 
+from ...support.freezing import freeze
 from ...support.installed import require_module
 from ...support.waiting import TIMEOUT, wait_until
 from .workers import Application
@@ -59,7 +60,7 @@ def test_task_of_a_killed_worker_is_requeued_while_its_pool_process_lives(
     application.send("blocking", "job")
     (note,) = wait_until(application.notes, "the start of the task")
     child = int(note.split()[1])
-    os.kill(child, signal.SIGSTOP)
+    freeze(child)
     try:
         first.kill()
         with application.celery.connection() as connection:

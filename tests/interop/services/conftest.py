@@ -12,6 +12,7 @@ import pytest
 
 from minibroker_client import Connection
 
+from ...support.freezing import freeze
 from ...support.servers.process import ServerProcess
 from ...support.servers.serve import environment
 from ...support.waiting import TIMEOUT
@@ -70,7 +71,7 @@ def ready_count(connection: Connection, queue: str) -> int:
 
 def pause(program: ServerProcess) -> None:
     """Freeze a program, so that further deliveries to it remain unacked."""
-    os.kill(program.pid, signal.SIGSTOP)
+    freeze(program.pid)
 
 
 def resume(program: ServerProcess) -> None:
