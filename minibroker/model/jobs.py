@@ -88,7 +88,8 @@ class JobQueue:
     @property
     def retry_queues(self) -> list[BaseQueue]:
         """The queues in which a worker's retries wait."""
-        return [self.vhost.queues[each.holder.name] for each in self.places if each.stage is None]
+        holders = (place.holder for place in self.places if place.stage is None)
+        return [each for each in holders if isinstance(each, BaseQueue)]
 
     def counts(self) -> dict[JobState, int]:
         """Count the jobs in each state, without reading any message."""

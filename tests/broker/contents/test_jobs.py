@@ -209,6 +209,35 @@ def test_retry_is_removed_only_if_the_job_is_reported_as_cancelled(
     assert after > 2
 
 
+def test_retry_queue_can_be_deleted_during_a_listing(broker, channel, rpc):
+    rpc.send("jobs", 0, delay=1, message_id="delayed")
+    kept = declare_retry_queue(channel, 5)
+    for _ in range(130):
+        put(channel, kept, "kept", RETRY)
+    request = JobRequest("list", "jobs", states=STATES, count=200)
+    for after in count(1):
+        delete = partial(channel.delete_queue, declare_retry_queue(channel))
+        steps = list_jobs(JobQueue.find(broker.vhosts["/"], "jobs"), request)
+        if (page := interrupted(steps, after, delete)) is None:
+            break
+        assert ids(page) == ["delayed", *["kept"] * 130]
+    assert after > 2
+
+
+def test_retry_queue_can_be_deleted_during_a_cancellation(broker, channel):
+    channel.declare_queue("jobs")
+    put(channel, "jobs", "a")
+    channel.get("jobs")
+    for after in count(1):
+        put(channel, "jobs", "a")
+        delete = partial(channel.delete_queue, declare_retry_queue(channel))
+        steps = cancel_job(broker.vhosts["/"], "jobs", "a")
+        if (result := interrupted(steps, after, delete)) is None:
+            break
+        assert result == (1, True)
+    assert after > 2
+
+
 def test_other_job_with_the_id_of_a_running_one_is_still_removed(channel, rpc):
     for delay in (0, 0, 5):
         rpc.send("jobs", 0, delay=delay, message_id="a")
