@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from weakref import WeakKeyDictionary
 
 from ...common.worker_headers import RETRY_COUNT
-from ...model.jobs import waiting_place
+from ...model.jobs import JobQueue, waiting_place
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue
 from ...model.queues.paged import Page, PageOrEntry
 from ...model.vhost import VHost
@@ -32,8 +32,7 @@ class Backlog:
         """Return a queue with its retry queues, or `None` if none of them can drop messages."""
         if (queue := vhost.queues.get(name)) is None:
             return None
-        similar = (each for each in vhost.queues.values() if each.name.startswith(name))
-        covered = [each for each in similar if queue in (each, _work_queue_of(each))]
+        covered = [queue, *JobQueue.find(vhost, name).retry_queues]
         stored = [each for each in covered if isinstance(each, Queue) and each.store is not None]
         return cls(_work_queue_of(queue), stored) if stored else None
 
