@@ -207,19 +207,26 @@ def test_running_job_is_not_reported_as_cancelled(serve, rpc, gate):
     assert not rpc.cancel("jobs", "twice")
 
 
-def test_lost_reply_is_not_reported_as_a_missing_job(broker, monkeypatch):
+@pytest.mark.parametrize("operation", ["cancel", "purge"])
+@pytest.mark.parametrize("lost", ["request", "reply"])
+def test_interrupted_change_is_not_reported_as_a_missing_job(broker, monkeypatch, operation, lost):
     run = broker.contents._run_job_request
 
-    def cancel_and_disconnect(*args):
+    def disconnect(*args):
         monkeypatch.undo()
-        run(*args)
+        if lost == "reply":
+            run(*args)
         broker.connections()[-1].close()
 
     with RpcClient(broker.url) as rpc:
-        sent = rpc.send("jobs", 1)
-        monkeypatch.setattr(broker.contents, "_run_job_request", cancel_and_disconnect)
-        with pytest.raises(ConnectionLost, match="may have succeeded"):
-            rpc.cancel("jobs", sent)
+        rpc.send("jobs", 1, message_id="a")
+        monkeypatch.setattr(broker.contents, "_run_job_request", disconnect)
+        if lost == "request":
+            assert CALLS[operation](rpc) == 1
+        else:
+            with pytest.raises(ConnectionLost, match="may have succeeded"):
+                CALLS[operation](rpc)
+        assert CALLS[operation](rpc) == 0
 
 
 CALLS = {

@@ -145,11 +145,13 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Returns:
-            The number of deleted jobs, once the change is stored.
+            The number of deleted jobs, once the change is stored. If the request was repeated
+            after a lost connection, this counts only the repetition.
 
         Raises:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
+            ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
         return self._run(lambda client: client.purge(queue, state, timeout=timeout))
 

@@ -199,11 +199,13 @@ class JobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Returns:
-            The number of deleted jobs, once the change is stored.
+            The number of deleted jobs, once the change is stored. If the request was repeated
+            after a lost connection, this counts only the repetition.
 
         Raises:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
+            ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
         request = JobRequest("purge", name_of(queue), states=parse_states(state, WAITING))
         return int(await self._perform(request, timeout))
@@ -230,7 +232,7 @@ class JobControl:
         result = await self._job_requests().perform(
             attempt, seconds, f"{subject} was not confirmed"
         )
-        if attempts > 1 and request.message_id and not result:
+        if attempts > 1 and not result:
             raise ConnectionLost(f"{subject} was interrupted, and may have succeeded")
         return result
 
