@@ -143,10 +143,10 @@ def test_a_port_in_use_raises_in_the_calling_thread(broker: Broker) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        before = threading.active_count()
+        before = set(threading.enumerate())
         with pytest.raises(OSError, match="in use"):
             broker.listen("127.0.0.1", port)
-        assert threading.active_count() == before
+        assert set(threading.enumerate()) <= before
 
 
 def test_a_closed_broker_cannot_listen() -> None:

@@ -288,10 +288,10 @@ def test_worker_runs_checkpoints_and_compaction(files: FaultyFiles) -> None:
 
 
 def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     for _ in range(3):
         Broker(data=files).close()
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 # -- scheduling decisions, with the thread stopped

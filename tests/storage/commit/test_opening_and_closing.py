@@ -122,10 +122,10 @@ def test_broker_that_fails_to_open_runs_no_timers(clock: ManualClock) -> None:
     with pytest.raises(LogCorrupt):
         Broker(data=files, clock=clock)
     assert clock._drivers == []
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(LogCorrupt):
         Broker(data=files)
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_compression_may_be_switched_on_and_off(world: RestartableBroker, channel: Channel) -> None:
