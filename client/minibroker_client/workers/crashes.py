@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -261,7 +261,7 @@ class CrashRecords:
             elif runs := unchecked.get(record.correlation_id):
                 runs.pop(0).evidence = record
             else:
-                others.append(record)
+                others.append(_keep_highest_count(record, wanted.values()))
         return others
 
     def _retract(self, retraction: IncomingMessage) -> list[IncomingMessage]:
@@ -278,6 +278,23 @@ def _ack(record: IncomingMessage | None) -> None:
     if record is not None and not (record.acknowledged or record.channel.closed):
         with suppress(*TRANSPORT_ERRORS):
             record.ack()
+
+
+def _keep_highest_count(record: IncomingMessage, runs: Iterable[Run]) -> IncomingMessage:
+    """Make a record its job's evidence if it shows more crashes, and return the unused record.
+
+    On a backend, a record's lease can end after its message's. The next run then finds no evidence
+    and counts from 1 again, so later runs find several records for the message.
+    """
+    for run in runs:
+        if (
+            run.is_unchecked
+            and run.evidence is not None
+            and run.fingerprint == record.correlation_id
+            and run.evidence.headers[CRASH_COUNT] < record.headers[CRASH_COUNT]
+        ):
+            run.evidence, record = record, run.evidence
+    return record
 
 
 def _fingerprint(message: IncomingMessage) -> str:

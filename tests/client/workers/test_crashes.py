@@ -3,11 +3,14 @@
 import asyncio
 import subprocess
 import sys
+import time
 from contextlib import suppress
+from itertools import product
 
 import pytest
 
 from minibroker import ManualClock
+from minibroker.common.worker_headers import CRASH_COUNT
 from minibroker_client import RemoteError
 from minibroker_client.workers import crashes
 from minibroker_client.workers.stalls import StallWatch
@@ -151,6 +154,28 @@ def test_only_a_crash_while_running_alone_dead_letters_a_message(
     gates["guilty"].wait_for(2)
     crash()
     broker.assert_queue("jobs.dead", bodies=[b"guilty"], within=TIMEOUT)
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "is_dead"),
+    [((1, 3, 2), (), True), ((3, 1), (), True), ((1, 2), (3,), False)],
+)
+def test_highest_count_among_the_records_of_a_message_applies(
+    broker, serve, channel, monkeypatch, own, others, is_dead
+):
+    # On a backend, a record that is still leased at the next run is left beside that run's record.
+    monkeypatch.setattr(crashes, "_fingerprint", lambda _: "own")
+    channel.declare_queue("jobs.crashes", durable=True)
+    for key, count in [*product(["own"], own), *product(["other"], others)]:
+        options = {"headers": {CRASH_COUNT: count}, "correlation_id": key}
+        publish(broker, str(int(time.time())), routing_key="jobs.crashes", **options)
+    for record in [channel.get("jobs.crashes") for _ in own + others]:
+        record.requeue()
+    redeliver(broker, channel, 7)
+    serve((received := []).append, max_crashes=3)
+    broker.settle()
+    assert received == ([] if is_dead else [7])
+    broker.assert_queue("jobs.dead", ready=int(is_dead))
 
 
 @pytest.mark.integration
