@@ -157,7 +157,9 @@ def check_restart(services, restart, pool):
         service.worker.stop()
         # A running call can be redelivered, and also resent if its confirm or reply queue was lost.
         assert len(service.attempts) <= queued.total() + 3 * CONCURRENCY
-        assert take_all(service.url, f"{service.queue}.dead") == []
+        # A killed RabbitMQ can restore the dead letters that `check_outcomes` has just removed.
+        dead = {each.body for each in take_all(service.url, f"{service.queue}.dead")}
+        assert dead <= {b"broken", b"declined", b"{"}
 
 
 @pytest.mark.integration
