@@ -67,6 +67,8 @@ class Reconnects:
             matching += [each for each in others if self._may_be_renamed(each.queue)]
         for replaced in [each for each in matching if watch is None or each.channel.closed][:1]:
             since = self._expected.pop(replaced)
+            if watch is not None and watch.is_awaited(replaced):
+                watch.has_caught_up = False  # even if no query ran while it was missing
             if watch is not None and since is not None:
                 watch.waited = max(watch.waited, monotonic() - since)
         if watch is not None and watch.owns(consumer.channel):
