@@ -20,7 +20,7 @@ TEST = """
         broker.connect().channel().publish("", "orders", b"7")
         broker.settle(30)
         ledger, deadline = tmp_path / "ledger", time.monotonic() + {wait}
-        while not ledger.exists() and time.monotonic() < deadline:
+        while not (ledger.exists() and ledger.read_text()) and time.monotonic() < deadline:
             time.sleep(0.02)
         assert ledger.read_text() == "7\\n"
 """
