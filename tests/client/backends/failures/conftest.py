@@ -1,0 +1,33 @@
+"""The servers of the failure table."""
+
+import socket
+
+import pytest
+
+from ..namespaces import KINDS
+from .base import Resolver
+from .redis import FaultyRedis
+
+SERVERS = {
+    "redis": FaultyRedis,
+}
+
+
+@pytest.fixture(scope="module")
+def resolver():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(socket, "getaddrinfo", Resolver())
+        yield socket.getaddrinfo
+
+
+@pytest.fixture(scope="module", params=[kind for kind in SERVERS if kind in KINDS])
+def server(request, third_party_server, resolver, tmp_path_factory):
+    faulty = SERVERS[request.param](tmp_path_factory.mktemp(request.param))
+    faulty.resolver = resolver
+    with faulty:
+        yield faulty
+
+
+@pytest.fixture
+def options(server):
+    return {**server.options(), "lease": 2, "interval_start": 0.05, "interval_step": 0}

@@ -1,0 +1,179 @@
+"""One table of failures, and the promises that every backend keeps in each of them."""
+
+import json
+import re
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client.exceptions import MiniBrokerClientError
+
+from ....support.servers.serve import environment
+from ....support.waiting import TIMEOUT, wait_until
+from .base import FAILURES, HOST
+
+pytestmark = pytest.mark.integration
+ERRORS = (MiniBrokerClientError, OSError)
+DELAY = 1
+CONSUMER = """
+import json, sys
+from minibroker_client import Connection
+
+with Connection(sys.argv[1], transport_options=json.loads(sys.argv[2])) as connection:
+    connection.SimpleQueue(sys.argv[3]).get(timeout=100)
+    print("consuming", flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def queue(options):
+    """Return a queue name that no other test uses."""
+    return options["prefix"]
+
+
+def connect(server, options):
+    """Return a connection that confirms its publishes and makes one attempt to connect."""
+    once = {**options, "confirm_publish": True, "max_retries": 0}
+    return closing(Connection(server.url, transport_options=once))
+
+
+def publish(connection, queue, *bodies):
+    producer = connection.Producer(connection.channel())
+    for body in bodies:
+        producer.publish(body, routing_key=queue, declare=[Queue(queue)], delivery_mode=2)
+
+
+def drain(server, options, queue, count):
+    """Consume and ack `count` messages, and return their bodies in sorted order."""
+    bodies = []
+
+    def receive(body, message):
+        message.ack()
+        bodies.append(body)
+
+    with (
+        connect(server, options) as connection,
+        connection.Consumer(Queue(queue), callbacks=[receive]),
+    ):
+        while len(bodies) < count:
+            connection.drain_events(timeout=TIMEOUT)
+    return sorted(bodies)
+
+
+def worker_for(server, options, queue, done):
+    worker = Worker(server.url, transport_options=options)
+    worker.handler(queue)(done.append)
+    return worker
+
+
+def drain_with_worker(server, options, queue, count):
+    done = []
+    with worker_for(server, options, queue, done):
+        wait_until(lambda: len(done) >= count)
+    return sorted(done)
+
+
+def count_messages(server, options, queue):
+    with connect(server, options) as connection:
+        return connection.channel().queue_declare(queue, passive=True).message_count
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_publish_is_stored_or_raises_an_error_that_names_the_cause(
+    server, options, queue, failure
+):
+    confirmed = ["before"]
+    with connect(server, options) as established:
+        publish(established, queue, "before")
+        with server.failing(failure):
+            # A server may continue to serve a client that it has already accepted.
+            with suppress(*ERRORS):
+                publish(established, queue, "established")
+                confirmed.append("established")
+            with pytest.raises(ERRORS) as raised, connect(server, options) as new:
+                publish(new, queue, "new")
+    assert re.search(server.causes[failure], str(raised.value)), raised.value
+    assert drain(server, options, queue, len(confirmed)) == confirmed
+
+
+def test_an_oversized_message_is_rejected_and_the_next_one_is_stored(server, options, queue):
+    with connect(server, options) as connection:
+        with pytest.raises(ERRORS, match=server.causes["oversized"]):
+            publish(connection, queue, "x" * server.oversized)
+        publish(connection, queue, "small")
+    assert drain(server, options, queue, 1) == ["small"]
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_work_continues_after_a_failure_including_jobs_that_fell_due(
+    server, options, queue, failure
+):
+    done = []
+    with (
+        worker_for(server, options, queue, done),
+        RpcClient(server.url, transport_options=options) as client,
+    ):
+        client.send(queue, "delayed", delay=DELAY)
+        overdue = time.monotonic() + DELAY * 1.5
+        with server.failing(failure):
+            wait_until(lambda: time.monotonic() > overdue)  # by the server's clock
+        client.send(queue, "after", timeout=TIMEOUT)
+        wait_until(lambda: set(done) == {"delayed", "after"}, lambda: f"both jobs, not {done}")
+
+
+def test_a_failed_dns_lookup_is_retried(server, options, queue):
+    with ExitStack() as outage:
+        outage.enter_context(server.failing("dns_failure"))
+        with closing(Connection(server.url, transport_options=options)) as connection:
+            connection.ensure_connection(errback=lambda *_: outage.close(), max_retries=3)
+            assert not server.resolver.is_failing
+            publish(connection, queue, "after")
+    assert drain(server, options, queue, 1) == ["after"]
+
+
+@pytest.mark.parametrize("consume", [drain, drain_with_worker])
+def test_a_new_consumer_drains_a_full_server(server, options, queue, consume):
+    with connect(server, options) as connection:
+        publish(connection, queue, "1", "2", "3")
+    with server.failing("full"):
+        assert consume(server, options, queue, 3) == ["1", "2", "3"]
+    wait_until(lambda: count_messages(server, options, queue) == 0)
+
+
+def consume_and_close(server, options, queue):
+    for _ in range(5):
+        with connect(server, options) as connection:
+            publish(connection, queue, "job")
+            connection.SimpleQueue(queue).get(timeout=TIMEOUT).ack()
+
+
+def consume_and_die(server, options, queue):
+    with connect(server, options) as connection:
+        publish(connection, queue, "job")
+    url = server.url.replace(HOST, "127.0.0.1")
+    command = [sys.executable, "-c", CONSUMER, url, json.dumps(options), queue]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, env=environment(), **pipes) as process:
+        line = process.stdout.readline()
+        process.kill()
+    assert line == b"consuming\n"
+    assert drain(server, options, queue, 1) == ["job"]
+
+
+@pytest.mark.parametrize("use", [consume_and_close, consume_and_die])
+def test_clients_that_have_gone_use_up_no_limit(server, options, queue, use):
+    with connect(server, options) as connection:
+        Queue(queue)(connection.default_channel).declare()
+    before = server.usage(options)
+    use(server, options, queue)
+
+    def excess():
+        usage = server.usage(options)
+        return {name: count for name, count in usage.items() if count > before[name]}
+
+    wait_until(lambda: not excess(), lambda: f"the release of {excess()}")
