@@ -135,16 +135,20 @@ def test_a_dead_letter_that_cannot_be_put_stays_in_its_source_queue(client: Fake
     assert backend.bodies("dying") == [b"bad"]
 
 
-def test_a_dead_letter_stays_in_its_source_queue_if_the_backend_is_full(client: FakeClient) -> None:
+def test_a_dead_letter_stays_in_its_source_queue_if_the_backend_is_full(client, caplog):
     client.channel.declare_queue("graves")
     client.channel.declare_queue("dying", arguments=DEAD)
     client.publish("dying", b"bad")
     client.consume("dying")
     client.drain_all()
     client.driver.rejected_bodies, client.driver.is_full = {b"bad"}, True
-    with pytest.raises(exceptions.ConnectionForced, match="b'bad' is refused"):
-        client.channel.reject(1, requeue=False)
+    client.channel.reject(1, requeue=False)
+    assert client.drain_all() == [b"bad"]
+    client.channel.reject(2, requeue=False)
+    client.publish("dying", b"good")
+    assert client.drain_all() == [b"good"]
     assert client.driver.pop_calls("ack") == []
+    assert caplog.messages == ["dead letters stay in queue 'dying' for now: b'bad' is refused"]
 
 
 def test_a_rejected_dead_letter_is_logged_and_does_not_fail_the_consumer(

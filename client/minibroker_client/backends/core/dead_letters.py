@@ -2,7 +2,8 @@
 
 A dead letter is stored before its source message is deleted. If the backend rejects it, the client
 tries again without the headers that dead-lettering added, because they can make a message too
-large. If no queue accepts that either, the message stays in its source queue.
+large. If no queue accepts that either, or the backend is full, the message stays in its source
+queue, and the consumers continue with the next messages.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 from minibroker.model.message import Message
 
 from .calls import DriverCalls
-from .driver import DriverError, Leased, Outgoing, Refused
+from .driver import Leased, Outgoing, Refused
 from .lease_table import LeaseTable
 from .stored_queue import backend_queue_names
 
@@ -39,12 +40,14 @@ def handle_refusals(
     refusals: Mapping[int, Refused],
 ) -> None:
     """Save the dead letters that the backend rejected. `refusals` are keyed by a put's `id()`."""
-    for refusal in refusals.values():
-        if refusal.full:
-            raise calls.on_lost(DriverError(refusal.reason))
     for letter in letters:
         refused = [each for each in letter.puts if id(each) in refusals]
-        if refused:
+        if full := [refusals[id(each)] for each in refused if refusals[id(each)].full]:
+            queue = letter.source.queue
+            calls.warn_once(f"dead letters stay in queue {queue!r} for now: {full[0].reason}")
+            if _withhold_ack(leases, letter.source):
+                calls.call(calls.driver.nack, [letter.source], _retry_delay(letter))
+        elif refused:
             _retry(calls, leases, letter, refused, refusals[id(refused[0])].reason)
 
 
@@ -57,9 +60,7 @@ def _retry(
 ) -> None:
     source, routed = letter.source, refused[0].message
     # Hold back the ack, so that an interruption cannot delete a message that is stored nowhere.
-    others = [each for each in leases.acks if each is not source]
-    is_held = len(others) < len(leases.acks)
-    leases.acks = others
+    is_held = _withhold_ack(leases, source)
     properties = source.message.properties.replace(expiration=None)
     plain = Message(routed.exchange, routed.routing_key, properties, routed.body)
     queues = backend_queue_names(calls.connection.vhost)
@@ -75,6 +76,12 @@ def _retry(
         leases.acks.append(source)
     elif is_held:
         calls.call(calls.driver.nack, [source], _retry_delay(letter))
+
+
+def _withhold_ack(leases: LeaseTable, source: Leased) -> bool:
+    """Remove a lease from the pending acks, and return whether it was among them."""
+    before, leases.acks = leases.acks, [each for each in leases.acks if each is not source]
+    return len(leases.acks) < len(before)
 
 
 def _retry_delay(letter: PendingDeadLetter) -> int:
