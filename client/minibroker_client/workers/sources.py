@@ -84,6 +84,7 @@ class Source:
             self._paused.set()
 
     async def _prepare(self, session: Session) -> str:
+        session.dialect.admit_job_output()
         await self.crashes.on_consumer_lost(session)
         queue = await self.queues.declare(session)
         async with session.pool.channel() as channel:

@@ -131,6 +131,10 @@ class Outgoing(NamedTuple):
     """Milliseconds to wait before the message may be leased."""
 
 
+class JobOutput(Outgoing):
+    """A dead letter, retry or reply. A full backend should accept it, because an ack follows."""
+
+
 class Leased(NamedTuple):
     """A message that this connection holds until `ack`, `nack` or the expiry of the lease.
 

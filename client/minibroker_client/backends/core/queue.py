@@ -17,7 +17,7 @@ from minibroker.model.queues.consumers import Consumer, Consumers
 
 from ...transport.base import UnknownCount
 from .dead_letters import PendingDeadLetter
-from .driver import MAX_PREFETCH_BYTES, SupportsEmptyCheck, SupportsForget
+from .driver import MAX_PREFETCH_BYTES, JobOutput, SupportsEmptyCheck, SupportsForget
 from .priority_levels import level_names
 from .stored_queue import RemoteEntry, StoredQueue
 from .write_batch import WriteBatch
@@ -125,7 +125,8 @@ class RemoteQueue(StoredQueue):
         assert isinstance(entry, RemoteEntry)
         first = len(self.writes.puts)
         super().drop(entry, reason)
-        if puts := self.writes.puts[first:]:
+        if puts := [JobOutput(*each) for each in self.writes.puts[first:]]:
+            self.writes.puts[first:] = puts
             self.writes.dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
 
     def drop_if_overdue(self, entry: RemoteEntry) -> bool:

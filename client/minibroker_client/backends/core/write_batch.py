@@ -21,6 +21,7 @@ from .dead_letters import PendingDeadLetter, handle_refusals
 from .driver import (
     AckWriter,
     Denied,
+    JobOutput,
     Outgoing,
     Put,
     QueueForbidden,
@@ -68,6 +69,8 @@ class WriteBatch:
         """Whether a forbidden publish is nacked. By default it ends the connection, so that an
         outbox keeps the message, and a `password` function can replace an outdated key.
         """
+        self.is_worker = False
+        """Whether this is a worker's connection, which publishes only the output of jobs."""
         self.delay = 0
         """The delay of the message that is being routed, in milliseconds."""
         self.puts: list[Outgoing] = []
@@ -142,6 +145,8 @@ class WriteBatch:
 
     def store(self, puts: Sequence[Outgoing]) -> Put:
         """Send messages to the backend now, bypassing the batch."""
+        if self.is_worker:
+            puts = [JobOutput(*each) for each in puts]
         answer = self.calls.call(self.put or self._driver.put, puts)
         for each in answer.refused:
             if isinstance(each, Denied) and not self.nacks_denied:

@@ -34,9 +34,9 @@ def error_code(error: BaseException) -> str:
     return found[1] if found else ""
 
 
-def is_full(error: Exception) -> bool:
-    """Return whether Redis has reached `maxmemory` and cannot evict keys."""
-    return error_code(error) == "OOM"
+def is_full(reply: object) -> bool:
+    """Return whether a reply shows that Redis has reached `maxmemory` and cannot evict keys."""
+    return isinstance(reply, Exception) and error_code(reply) == "OOM"
 
 
 def is_cross_slot(reply: object) -> bool:

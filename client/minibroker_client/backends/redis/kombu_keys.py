@@ -20,9 +20,11 @@ from ..kombu.peers import PEERS_UNAVAILABLE, KombuPeers, PeersUnavailable
 from .errors import is_denied, is_unusable_key
 from .kombu_lists import KombuNames
 from .master import Master
+from .scripts import EVEN_IF_FULL
 
 logger = logging.getLogger("minibroker_client.remote.kombu")
 MAX_BROADCASTS_PER_POLL = 2000
+_SET_MEMBER = EVEN_IF_FULL + "redis.call(ARGV[2], KEYS[1], ARGV[1])"
 
 
 class KombuKeys(KombuPeers):
@@ -74,10 +76,10 @@ class KombuKeys(KombuPeers):
 
     def set_binding(self, row: KombuBinding, exists: bool) -> None:
         """Add a binding to Kombu's sets, or remove it."""
-        client = self._master.client
+        script = self._master.client.register_script(_SET_MEMBER)
+        member = self._names.separator.join(row[1:])
         for key in self._names.binding_keys(row.exchange):
-            member = self._names.separator.join(row[1:])
-            self._call(client.sadd if exists else client.srem, key, member)
+            self._call(script, [key], [member, "SADD" if exists else "SREM"])
         self._master.wait_for_replicas()
 
     def broadcast(self, message: Message, envelope: str) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ..core.driver import MIB, Outgoing, Refused
+from ..core.driver import MIB, JobOutput, Outgoing, Refused
 from .commands import Command
 from .errors import OUT_OF_MEMORY_REASON, is_full, is_unusable_key, moved_to
 from .layouts import Layout
 from .master import Master
+from .scripts import EVEN_IF_FULL
 from .size_limit import TooLargeError, size_error
 
 MAX_TRANSACTION_SIZE = 256 * MIB
@@ -50,7 +51,19 @@ class MessageWriter:
             replies = self._write([*commands, *probe], loads)
         for index, error in rejected:
             replies.insert(index, error)
+        for index, outgoing in enumerate(batch):
+            if type(outgoing) is JobOutput and is_full(replies[index]):
+                (replies[index],) = self._master.write([self._forced(outgoing, xadd_options)])
         return replies
+
+    def _forced(self, outgoing: Outgoing, xadd_options: Sequence[str]) -> Command:
+        """Return a command that stores a message even if the server is full."""
+        loads: set[Command] = set()
+        name, key, *arguments = self._command(outgoing, xadd_options, loads)
+        if loads:
+            return "EVAL", EVEN_IF_FULL + loads.pop()[-1], *arguments
+        source = f"{EVEN_IF_FULL}return redis.call('{name}', KEYS[1], unpack(ARGV))"
+        return "EVAL", source, 1, key, *arguments
 
     def _command(
         self, outgoing: Outgoing, xadd_options: Sequence[str], loads: set[Command]

@@ -4,8 +4,9 @@ The scripts require Redis 6.2 and use the server's clock. They receive a queue's
 defined in `layouts`.
 
 A server that is out of memory and cannot evict keys rejects a script whose first write could
-allocate memory. Every script that does not store a message therefore starts with a removal, so that
-a full server can still be drained. Source: redis.io, "Scripting with Lua" and "OOM error".
+allocate memory. Every script that does not store a new message therefore starts with a removal, so
+that a consumer can start on a full server and drain it. The removal need not find anything. Source:
+redis.io, "Scripting with Lua" and "OOM error".
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ from typing import cast
 import msgpack
 
 from ..core.driver import Leased
+
+EVEN_IF_FULL = "redis.pcall('XDEL', KEYS[1], '0-0') "
+"""A removal that never finds anything. Redis counts it as a write, whatever the key's type."""
 
 NOW = """
 local clock = redis.call('TIME')
@@ -235,8 +239,9 @@ end
 
 STREAM_STEPS = {
     "declare": """
-        -- Create the consumer group unless it exists. A full server would reject the attempt.
+        -- Create the consumer group unless it exists.
         if not redis.pcall('XPENDING', KEYS[1], group, '-', '+', 1).err then return end
+        redis.pcall('XDEL', KEYS[1], '0-0')
         local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], group, '0', 'MKSTREAM')
         if made.err and not string.find(made.err, 'BUSYGROUP') then return made end
     """,

@@ -62,6 +62,7 @@ local function count(keys)
 end
 """
 _ADD = """
+redis.pcall('HDEL', KEYS[1], '') -- removes nothing, but a full server then accepts the entry
 if redis.call('HSETNX', KEYS[1], ARGV[6], ARGV[7]) == 1 then count({ARGV[6]}) end
 reply[4] = redis.call('HGET', KEYS[1], ARGV[6])
 return reply

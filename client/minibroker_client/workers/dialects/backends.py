@@ -61,6 +61,10 @@ class BackendDialect(Dialect):
         """Keep the connection open after a forbidden publish, as a broker does."""
         self._backend.nack_forbidden_publishes()
 
+    def admit_job_output(self) -> None:
+        """Mark the connection as a worker's, whose publishes a full backend should accept."""
+        self._backend._inner.remote.writes.is_worker = True
+
     def lowest_delivery_limit(self, queue: str, settings: dict[str, Any]) -> int | None:
         """Allow for an SQS redrive policy, unless a copy would break the order of a FIFO queue."""
         return 0 if self._scheme == "sqs" and not queue.endswith(".fifo") else None

@@ -85,6 +85,9 @@ class Dialect:
     def on_consuming(self) -> None:
         """Prepare the connection for consumers, which a forbidden publish must not interrupt."""
 
+    def admit_job_output(self) -> None:
+        """Mark the connection as a worker's, whose publishes a full backend should accept."""
+
     @property
     def shares_prefetch(self) -> bool:
         """Whether `set_shared_prefetch` is available."""

@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client import Connection, exceptions
+from minibroker_client import Connection, Exchange, Queue, RpcClient, Worker, exceptions
 from minibroker_client.backends.core.driver import QueueInfo
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import RedisServer
-from ....support.waiting import wait_until
+from ....support.servers.kinds import create_server
+from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, outgoing, put
 from .conftest import lease
 
@@ -30,11 +31,9 @@ KINDS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 """The transport options and queue arguments that select each layout."""
 
 
-@pytest.fixture(scope="module")
-def server(
-    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[RedisServer]:
-    with RedisServer(tmp_path_factory.mktemp("full")) as server:
+@pytest.fixture(scope="module", params=["redis", "valkey"])
+def server(third_party_server, tmp_path_factory, request):
+    with create_server(request.param, tmp_path_factory.mktemp("full")) as server:
         if server.service:
             pytest.skip("a real service is not filled")
         yield server
@@ -121,18 +120,57 @@ def test_the_publisher_gets_an_error_and_its_consumer_continues(server: RedisSer
             message.ack()
 
 
-def test_a_dead_letter_that_does_not_fit_stays_in_its_queue(server: RedisServer) -> None:
-    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-    with Connection(server.url, transport_options={"lease": 1}) as connection:
-        connection.SimpleQueue("dead")
-        queue = connection.SimpleQueue("q2", queue_args=arguments)
-        queue.put("x")
-        message = queue.get(timeout=10)
-        with full(_client(server)), pytest.raises(exceptions.ConnectionForced, match="full"):
-            message.reject()
-    with Connection(server.url, transport_options={"lease": 1}) as connection:
-        assert connection.SimpleQueue("dead").qsize() == 0
-        assert connection.SimpleQueue("q2", queue_args=arguments).get(timeout=10).payload == "x"
+@pytest.fixture(params=KINDS)
+def kind(request):
+    """Return the transport options of a new namespace, and the queue arguments."""
+    options, arguments = KINDS[request.param]
+    prefix = secrets.token_hex(4)
+    kombu = {"global_keyprefix": prefix} if options else {}
+    return {"prefix": prefix, **kombu, **options}, arguments
+
+
+def test_a_new_consumer_can_declare_and_dead_letter(server, kind):
+    options, arguments = kind
+    dying = {"x-dead-letter-exchange": "graves", "x-dead-letter-routing-key": "dead", **arguments}
+    with Connection(server.url, transport_options=options) as producer:
+        queue = producer.SimpleQueue("q", queue_args=dying)
+        queue.put("expired", expiration=0)
+        queue.put("rejected")
+    with full(_client(server)), Connection(server.url, transport_options=options) as connection:
+        graves = Queue("dead", Exchange("graves"), "dead", queue_arguments=arguments)
+        dead = connection.SimpleQueue(graves)
+        connection.SimpleQueue("q", queue_args=dying).get(timeout=TIMEOUT).reject()
+        letters = [dead.get(timeout=TIMEOUT) for _ in range(2)]
+        assert [each.payload for each in letters] == ["expired", "rejected"]
+        with pytest.raises(exceptions.PreconditionFailed, match="Redis is full"):
+            dead.put("new", headers=letters[0].headers)
+
+
+def test_a_new_worker_can_retry_dead_letter_and_reply(server, kind):
+    options, arguments = kind
+    attempts = []
+    worker = Worker(server.url, transport_options=options)
+    with Connection(server.url, transport_options=options) as connection:
+        queue = connection.SimpleQueue("q", queue_args=arguments)
+        replies = connection.SimpleQueue("replies")
+        queue.put("poison")
+        queue.put("good", reply_to="replies")
+
+        @worker.handler("q", retries=1, backoff=0.01)
+        def handle(body):
+            attempts.append(body)
+            return {"good": "done"}[body]
+
+        with full(_client(server)), worker:
+            assert replies.get(timeout=TIMEOUT).payload == "done"
+            dead = connection.SimpleQueue(Queue("q.dead", no_declare=True))
+            assert dead.get(timeout=TIMEOUT).payload == "poison"
+            with (
+                RpcClient(server.url, transport_options=options) as client,
+                pytest.raises(exceptions.MessageNacked, match="Redis is full"),
+            ):
+                client.send("q", "new")
+    assert sorted(attempts) == ["good", "poison", "poison"]
 
 
 def _client(server: RedisServer) -> Any:
