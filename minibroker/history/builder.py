@@ -11,9 +11,9 @@ from typing import TypeAlias
 from ..common.worker_headers import DEAD_SUFFIX
 from ..errors import NoRoute
 from ..model.dead_letter import is_cycle
-from ..model.exchanges import delayed
 from ..model.message import Death, Message
 from ..model.naming import Receiver, describe_exchange, describe_queues
+from ..wire.properties import X_DELAY, parse_delay
 from .records import DeathRecord, Publisher, PublishRecord, Refusal, WorkerCopy
 from .store import TrailStore
 from .trail import QueueTrails, Step, Targets, Trail
@@ -492,6 +492,6 @@ def _with_destination(
     """Append where a message is going to a text, using `nowhere` if it reaches no queue."""
     targets = Targets(route or (), before, ROUTED_TO)
     if route is None:
-        delay = delayed.parse_delay(message.headers[delayed.X_DELAY])
+        delay = parse_delay(message.headers[X_DELAY])
         return f"{before}; delayed by an exchange for {delay} ms", targets
     return f"{before}{ROUTED_TO}{describe_queues(route) or nowhere}", targets

@@ -5,9 +5,13 @@ Source: AMQP 0-9-1 section 1.8.1 (properties of class basic).
 
 from __future__ import annotations
 
+import math
+import re
+from collections.abc import Mapping
 from datetime import datetime
+from decimal import Decimal
 
-from .fields import FarTimestamp, Table, is_plain
+from .fields import FarTimestamp, FieldValue, Table, is_plain
 
 FIELDS = (
     "content_type",
@@ -36,6 +40,11 @@ message's offset.
 """
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"
 """The `reply_to` value that requests RabbitMQ's direct reply-to for the publishing channel."""
+X_DELAY = "x-delay"
+MAX_DELAY = 2**32 - 1
+"""The maximum `x-delay` of RabbitMQ's plugin, in milliseconds. A longer delay is ignored."""
+INTEGER = re.compile(r"([+-]?)0*([0-9]{1,100})")
+"""An integer of bounded length, because Python refuses to convert thousands of digits."""
 
 
 class Properties:
@@ -253,6 +262,20 @@ def add_metadata(properties: Properties, values: dict[str, object]) -> None:  # 
         values["app_id"] = properties.app_id
     if properties.cluster_id is not None:
         values["cluster_id"] = properties.cluster_id
+
+
+def parse_delay(value: FieldValue) -> int:
+    """Convert an `x-delay` value to an integer, or 0 if invalid. Numeric strings count, too."""
+    if isinstance(value, str) and (match := INTEGER.fullmatch(value)):
+        return int(match[1] + match[2])
+    if isinstance(value, bool) or not isinstance(value, int | float | Decimal):
+        return 0
+    return int(value) if math.isfinite(value) else 0
+
+
+def has_delay(headers: Mapping[str, FieldValue]) -> bool:
+    """Return whether a delayed message exchange would hold a message with these headers."""
+    return X_DELAY in headers and 0 < parse_delay(headers[X_DELAY]) <= MAX_DELAY
 
 
 PLAIN = Properties()

@@ -5,15 +5,11 @@ Source: RabbitMQ's archived `rabbitmq_delayed_message_exchange` plugin; semantic
 
 from __future__ import annotations
 
-import math
-import re
 from collections.abc import Iterable, Iterator, Sequence
-from decimal import Decimal
 from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import InternalError
-from ...wire.fields import FieldValue
-from ...wire.properties import Properties
+from ...wire.properties import X_DELAY, Properties, has_delay, parse_delay
 from ..journal import COPY_RETRY_DELAY, has_space_to_copy
 from ..message import Message, copy_message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
@@ -21,14 +17,6 @@ from .schedule import HeldMessage, Schedule
 
 if TYPE_CHECKING:
     from ..vhost import VHost
-
-X_DELAY = "x-delay"
-MAX_DELAY = 2**32 - 1
-"""The plugin's maximum delay, in milliseconds. Messages with a longer one are routed
-immediately.
-"""
-INTEGER = re.compile(r"([+-]?)0*([0-9]{1,100})")
-"""An integer of bounded length, because Python refuses to convert thousands of digits."""
 
 
 class DelayedExchange(Exchange):
@@ -73,7 +61,7 @@ class DelayedExchange(Exchange):
 
     def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""
-        return 0 < parse_delay(message.headers.get(X_DELAY)) <= MAX_DELAY
+        return has_delay(message.headers)
 
     def hold(self, message: Message) -> bool:
         """Hold the message if it has a delay. Returns False if it must be routed now."""
@@ -229,15 +217,6 @@ class DelayedExchange(Exchange):
         due = None if (first := self.schedule.first) is None else first[0]
         is_postponed = due is not None and self.store is not None and due <= self.vhost.now()
         assert self.timer.when == due or (is_postponed and self.timer.when is not None)
-
-
-def parse_delay(value: FieldValue) -> int:
-    """Convert an `x-delay` value to an integer, or 0 if invalid. Numeric strings count, too."""
-    if isinstance(value, str) and (match := INTEGER.fullmatch(value)):
-        return int(match[1] + match[2])
-    if isinstance(value, bool) or not isinstance(value, int | float | Decimal):
-        return 0
-    return int(value) if math.isfinite(value) else 0
 
 
 def with_delay_negated(message: Message, properties: Properties | None = None) -> Message:

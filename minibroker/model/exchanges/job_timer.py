@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ...common.worker_headers import DELAY_TIMER, MAX_JOB_DELAY
+from ...wire.properties import X_DELAY, parse_delay
 from ..message import Message
-from .delayed import X_DELAY, DelayedExchange, parse_delay
+from .delayed import DelayedExchange
 
 if TYPE_CHECKING:
     from ..queues import BaseQueue

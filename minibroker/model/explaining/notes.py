@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...wire.properties import MAX_DELAY, X_DELAY, parse_delay
 from ..direct_reply import is_reply_address
 from ..exchanges import ConsistentHashExchange, DefaultExchange, DelayedExchange, Exchange
-from ..exchanges.delayed import MAX_DELAY, X_DELAY, parse_delay
 from ..vhost import VHost
 from .hints import suggestion
 from .rules import BindingMatch, RoutingQuery

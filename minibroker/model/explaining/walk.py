@@ -10,7 +10,7 @@ from math import inf
 
 from ...errors import AMQPError
 from ...wire.fields import Table
-from ...wire.properties import PLAIN, Properties
+from ...wire.properties import PLAIN, X_DELAY, Properties, parse_delay
 from ..declare import check_name
 from ..direct_reply import ReplyQueue
 from ..exchanges import (
@@ -18,7 +18,7 @@ from ..exchanges import (
     DefaultExchange,
     Exchange,
 )
-from ..exchanges.delayed import X_DELAY, parse_delay, with_delay_negated
+from ..exchanges.delayed import with_delay_negated
 from ..message import Message, build_message, parse_cc_bcc
 from ..naming import describe_exchange
 from ..queues import BaseQueue

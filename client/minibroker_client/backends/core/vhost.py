@@ -22,13 +22,14 @@ from minibroker.model.arguments import (
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.connection import Connection
 from minibroker.model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
-from minibroker.model.exchanges.delayed import X_DELAY, parse_delay, with_delay_negated
+from minibroker.model.exchanges.delayed import with_delay_negated
 from minibroker.model.message import Message
 from minibroker.model.profile import PROFILES
 from minibroker.model.queues import BaseQueue
 from minibroker.model.queues.store import AbstractQueueStore
 from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
+from minibroker.wire.properties import X_DELAY, parse_delay
 
 from ...transport.renamed import implemented_name
 from .coexistence import Coexistence
