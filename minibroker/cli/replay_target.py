@@ -10,10 +10,16 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, Self, TypeAlias
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
+from minibroker_client.lifecycle.publishes import (
+    Outcome,
+    PublishTracker,
+    can_detect_unroutable,
+    outcome_of,
+)
 from minibroker_client.transport.base import Listener, TransportChannel
 
 from ..common.safe_text import safe_message
@@ -23,6 +29,8 @@ from ..recording.playback import VHostTopology
 from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
 
+Route: TypeAlias = tuple[str, str]
+"""A message's exchange and routing key."""
 MAX_UNCONFIRMED = 1000
 """The maximum number of unconfirmed messages."""
 CONFIRM_TIMEOUT = 60.0
@@ -77,6 +85,8 @@ class Target:
         self._reasons: set[str] = set()
         self._accepting_exchanges: set[str] = set()
         """Exchanges that have accepted a message."""
+        self._in_flight: dict[int, Route] = {}
+        """The routes of the messages whose outcome has not been counted, by sequence number."""
         self.names: dict[str, str] = {}
         """Maps each server-named queue in the trace to its new name on the target broker."""
         self._capabilities = connection.capabilities
@@ -101,22 +111,24 @@ class Target:
         isolated = event.exchange not in self._accepting_exchanges or _may_be_rejected(event)
         if isolated:
             self.wait_for_confirms(0)
+        route = event.exchange, event.routing_key
         try:
-            self._send(event)
+            number = self._send(event)
         except (ChannelException, UnencodableMessage) as error:
-            # A channel error also loses every unconfirmed message.
-            unconfirmed = self._channel.unconfirmed if isinstance(error, ChannelException) else 0
             self._counts.published += 1
-            self._record_rejection(1 + unconfirmed, event, error)
+            self._record(route, error)
+            if isinstance(error, ChannelException):
+                self._settle(error)
             return
         self._counts.published += 1
+        if self._capabilities.confirms:
+            self._in_flight[number] = route
         if isolated:
-            if self.wait_for_confirms(0, event):
-                self._accepting_exchanges.add(event.exchange)
-        elif self._channel.unconfirmed >= MAX_UNCONFIRMED:
+            self.wait_for_confirms(0)
+        elif len(self._in_flight) >= MAX_UNCONFIRMED:
             self.wait_for_confirms(MAX_UNCONFIRMED // 2)
 
-    def _send(self, event: Published) -> None:
+    def _send(self, event: Published) -> int:
         key = event.routing_key if event.exchange else self._queue_name(event.routing_key)
         values = event.properties.as_dict()
         if event.properties.reply_to is not None:
@@ -127,58 +139,70 @@ class Target:
             )
         body = event.body if event.body is not None else bytes(event.size)
         channel = self._channel
-        mandatory = event.mandatory and self._capabilities.returns
+        mandatory = event.mandatory and can_detect_unroutable(
+            self._capabilities, event.exchange, event.properties.headers
+        )
         try:
             properties = channel.properties(values)
         # for example, a timestamp outside the range of datetime
         except (TypeError, ValueError, OSError) as error:
             raise UnencodableMessage(f"cannot encode the properties: {error}") from error
-        channel.publish(event.exchange, key, body, properties, mandatory)
+        return channel.publish(event.exchange, key, body, properties, mandatory)
 
     def _queue_name(self, queue: str) -> str:
         return self.names.get(queue, queue)
 
-    def wait_for_confirms(self, outstanding: int, event: Published | None = None) -> bool:
-        """Wait until at most `outstanding` messages are unconfirmed.
-
-        Args:
-            outstanding: The number of unconfirmed messages to allow.
-            event: The message to name if a rejection is reported.
-
-        Returns:
-            `False` if the broker nacked a message or closed the channel.
+    def wait_for_confirms(self, outstanding: int) -> None:
+        """Wait until at most `outstanding` messages are unconfirmed, and count the outcomes.
 
         Raises:
             MiniBrokerClientError: The connection was lost.
             TimeoutError: The confirms did not arrive in time.
         """
-        if not self._capabilities.confirms:
-            return True
+        if not self._in_flight:
+            return
         try:
-            refused = self._channel.wait_for_confirms(outstanding, CONFIRM_TIMEOUT)
+            self._channel.wait_for_answers(outstanding, CONFIRM_TIMEOUT)
         except ChannelException as error:
-            self._record_rejection(self._channel.unconfirmed, event, error)
-            return False
-        if refused:
-            self._record_rejection(len(refused), event, "nacked by the broker")
-        return not refused
+            self._settle(error)
+        else:
+            self._settle()
 
-    def _record_rejection(
-        self, count: int, event: Published | None, reason: Exception | str
-    ) -> None:
-        self._counts.refused += count
-        if self._channel.closed:
+    def _settle(self, error: ChannelException | None = None) -> None:
+        """Count the confirms that have arrived. A channel `error` applies to all other messages."""
+        channel = self._channel
+        for number, route in list(self._in_flight.items()):
+            answer: bool | Exception | None = None
+            with suppress(MiniBrokerClientError, OSError):  # this may call a backend that is down
+                answer = channel.answer(number)
+            if self._record(route, error if answer is None else answer, number) != "unknown":
+                del self._in_flight[number]
+        if error is not None and channel.closed:
             self._channel = self._open_channel()
-        about = "messages"
-        if event is not None:
-            about = f"exchange {event.exchange!r}, routing key {event.routing_key!r}"
-        if str(reason) not in self._reasons and len(self._reasons) < MAX_REPORTED_REASONS:
-            self._reasons.add(str(reason))
+
+    def _record(self, route: Route, answer: bool | Exception | None, number: int = 0) -> Outcome:
+        # The listener counts returns. They need not be matched, because nothing is sent again.
+        outcome = outcome_of(answer, is_returned=False)
+        if outcome == "confirmed":
+            self._accepting_exchanges.add(route[0])
+        elif outcome == "refused":
+            self._record_rejection(route, str(answer))
+        elif outcome == "nacked":
+            reason = PublishTracker.of(self._channel).reason_for(number)
+            self._record_rejection(route, f"nacked by the broker{reason}")
+        return outcome
+
+    def _record_rejection(self, route: Route, reason: str) -> None:
+        self._counts.refused += 1
+        if reason not in self._reasons and len(self._reasons) < MAX_REPORTED_REASONS:
+            self._reasons.add(reason)
+            about = f"exchange {route[0]!r}, routing key {route[1]!r}"
             print(safe_message(f"rejected: {about}: {reason}"), file=sys.stderr)
 
     def mark_lost(self) -> None:
-        """Count all unconfirmed messages as lost."""
-        self._counts.lost += self._channel.unconfirmed
+        """Count the confirms that have arrived, and all other messages as lost."""
+        self._settle()
+        self._counts.lost += len(self._in_flight)
 
     # -- Declarations
 

@@ -20,7 +20,7 @@ from minibroker.wire.native import BRIDGE_SOURCE
 
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
-from ..lifecycle.publishes import PublishTracker
+from ..lifecycle.publishes import PublishTracker, can_detect_unroutable
 from ..lifecycle.reconnect import Outage
 from ..lifecycle.steps import as_socket_channel
 from ..settings.options import family_of
@@ -127,7 +127,7 @@ class TargetBusy(Exception):
 
 
 class UnfitMessage(Exception):
-    """The message cannot be encoded in the target's protocol."""
+    """The message cannot be encoded for the target, or the target will never accept it."""
 
 
 class End(ABC):
@@ -462,7 +462,7 @@ class TargetEnd(End):
         self._exchange = link.exchange
         self._returns: deque[Returned] = deque()
         """The returned messages that are not matched yet. Any reading thread may append to it."""
-        self._mandatory = self.connection.capabilities.returns
+        self._capabilities = self.connection.capabilities
         self._probed_at = 0.0
         self.round_trip_time = 0.0
         """The duration of one small request, in seconds, measured when the channel was opened."""
@@ -471,6 +471,7 @@ class TargetEnd(End):
         # Report returns immediately: a confirm that has been read is acted on even if the
         # connection is never drained again.
         self._returns = deque()
+        self._capabilities = self.connection.capabilities  # failover may have changed the transport
         channel = transport.channel(Listener(self._returns.append, at_once=True))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
@@ -536,13 +537,20 @@ class TargetEnd(End):
                 where = f"exchange {self._exchange!r}, routing key {outgoing.routing_key!r}"
                 outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
 
-    def refusal(self, number: int) -> str | None:
-        """Return the reason why a nack is permanent, or `None` if it is not known to be permanent.
+    def refusal(self, number: int) -> UnfitMessage | None:
+        """Return the error for a permanent nack, or `None` if it is not known to be permanent.
 
         Call this once per nack, after `answer`.
         """
-        channel = extension_of(self.raw, NackReasons)
-        return None if channel is None else channel.refusal(number)
+        if (channel := extension_of(self.raw, NackReasons)) is not None:
+            reason = channel.refusal(number)
+        else:
+            reason = PublishTracker.of(self.channel).permanent_reason(number)
+        return None if reason is None else UnfitMessage(reason)
+
+    def nack_reason(self, number: int) -> str:
+        """Return the suffix for the description of a nack, or an empty string."""
+        return PublishTracker.of(self.channel).reason_for(number)
 
     def publish(self, outgoing: OutgoingMessage) -> None:
         """Publish a message and store its publish sequence number in `outgoing.number`.
@@ -556,9 +564,9 @@ class TargetEnd(End):
         outgoing.number = ATTEMPTED
         try:
             properties = channel.properties(outgoing.values)
-            message = (
-                self._exchange, outgoing.routing_key, outgoing.body, properties, self._mandatory,
-            )  # fmt: skip
+            exchange, headers = self._exchange, outgoing.values.get("headers")
+            mandatory = can_detect_unroutable(self._capabilities, exchange, headers)
+            message = exchange, outgoing.routing_key, outgoing.body, properties, mandatory
             try:
                 outgoing.number = channel.publish(*message, 0)
             except PublisherBlocked:

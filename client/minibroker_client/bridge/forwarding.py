@@ -17,6 +17,7 @@ from typing import Literal
 
 from minibroker.common.jobs import Handling
 
+from ..lifecycle.publishes import outcome_of
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import directory_id_of
 from ..transport import is_end
@@ -197,7 +198,9 @@ class Forwarder:
             self._last_iteration_at = self._clock()
             self._measure()
             target.read_confirms()
-            settled = self._settle()  # first, because publishing may block or fail
+            settled = self._settle(target.unconfirmed)  # first: publishing may block or fail
+            if self._held.nacked:
+                self._retry_nacked()
             self._check_confirms()
             self._report_health()
             with Handling(directory_id_of(source.raw)):
@@ -311,38 +314,36 @@ class Forwarder:
             outgoing.values["expiration"] = str(left)
         return True
 
-    def _settle(self) -> bool:
-        """Process the target's confirms and ack at the source. Return whether any acks were sent.
+    def _settle(self, unconfirmed: int = 0) -> bool:
+        """Apply the outcomes that have arrived, and ack at the source. Return whether it acked.
 
-        Raises:
-            TargetBusy: The target nacked a message, and the nack is not known to be permanent.
+        This is the only place where a published message is settled. It does not read from the
+        target, so it also applies the last confirms of a connection that has failed.
+
+        Args:
+            unconfirmed: The number of publishes known to have no confirm. It shortens the search.
         """
         target, held = self._target, self._held
-        nacked: list[OutgoingMessage] = []
-        if held.sent:
-            now = self._clock()
-            for outgoing, ok in self._pop_answered(target.unconfirmed):
-                self._window.on_answer(outgoing, now)
-                if ok and outgoing.returned is None:
-                    self._on_confirmed(outgoing)
-                elif ok:
-                    self._handle_rejection(
-                        outgoing, outgoing.returned or "", self.link.unroutable, True
-                    )
-                elif (reason := target.refusal(outgoing.number)) is not None:
-                    self._handle_rejection(outgoing, reason, self.link.unfit)
-                else:
-                    nacked.append(outgoing)
-        found = self._ack()
-        if nacked:
-            self._retry_nacked(nacked)
-        return found
-
-    def _pop_answered(self, unanswered: int) -> list[tuple[OutgoingMessage, bool]]:
-        """Remove the acked and nacked messages from `sent`, with the returned ones marked."""
-        answered = self._held.pop_answered(self._target.answer, unanswered)
-        self._target.mark_returned(chain(map(itemgetter(0), answered), self._held.sent))
-        return answered
+        if not held.sent:
+            return self._ack()
+        now = self._clock()
+        answered = held.pop_answered(target.answer, unconfirmed)
+        target.mark_returned(chain(map(itemgetter(0), answered), held.sent))
+        for outgoing, ok in answered:
+            self._window.on_answer(outgoing, now)
+            answer = ok or target.refusal(outgoing.number) or False
+            outcome = outcome_of(answer, outgoing.returned is not None)
+            if outcome == "confirmed":
+                self._on_confirmed(outgoing)
+            elif outcome == "returned":
+                self._handle_rejection(
+                    outgoing, outgoing.returned or "", self.link.unroutable, True
+                )
+            elif outcome == "refused":
+                self._handle_rejection(outgoing, str(answer), self.link.unfit)
+            else:
+                held.nacked.append(outgoing)
+        return self._ack()
 
     def _on_confirmed(self, outgoing: OutgoingMessage) -> None:
         """Settle a confirmed message, and schedule the retry of any suspected poison message."""
@@ -478,20 +479,18 @@ class Forwarder:
         self._held.settled(outgoing)
         self._discard(outgoing, outcome)
 
-    def _retry_nacked(self, nacked: list[OutgoingMessage]) -> None:
-        """Schedule nacked messages, and later unconfirmed ones, to be republished one at a time.
+    def _retry_nacked(self) -> None:
+        """Schedule the nacked messages to be republished one at a time, after the other confirms.
 
         Raises:
             TargetBusy: In the normal case, so that the caller waits before retrying.
             EndFailed: Other publishes were not confirmed in time.
         """
         target, held = self._target, self._held
-        for outgoing in nacked:
-            outgoing.number = 0  # its confirm has been consumed; do not ask for it again
-        text = f"the target nacked {self._describe(nacked[0])}"
+        first = held.nacked[0]
+        text = f"the target nacked {self._describe(first)}{target.nack_reason(first.number)}"
         target.wait(0, 0 if self._stopping.is_set() else DRAIN_TIMEOUT)
-        self._settle_confirmed()
-        held.sent.extendleft(reversed(nacked))
+        self._settle()
         if target.unconfirmed:
             raise EndFailed(
                 target, TimeoutError(f"no answer to the remaining publishes after {text}")
@@ -548,7 +547,7 @@ class Forwarder:
         target, held = self._target, self._held
         was_open = target.is_open
         try:
-            self._settle_confirmed()
+            self._settle()
             unanswered = held.reset_sent()
             target.close()
             if not was_open:
@@ -574,19 +573,6 @@ class Forwarder:
         others_may_pass = self.link.confirm_window > 1 or self.link.unfit != "retry"
         return self._suspect.on_connection_lost(held, error, self._clock(), others_may_pass)
 
-    def _settle_confirmed(self) -> None:
-        """Ack the messages that the target has already confirmed, without waiting for recovery."""
-        held = self._held
-        others = []
-        for outgoing, ok in self._pop_answered(0):
-            if ok and outgoing.returned is None:
-                self._on_confirmed(outgoing)
-            else:
-                outgoing.number = 0  # its confirm has been consumed; do not ask for it again
-                others.append(outgoing)
-        held.sent.extendleft(reversed(others))
-        self._ack()
-
     def _pause(self, seconds: float, callbacks: Sequence[Callable[[], object]] = ()) -> None:
         """Wait for `seconds` or until the link is stopped, while keeping the lag up to date."""
         while seconds > 0:
@@ -609,7 +595,7 @@ class Forwarder:
     def _finish(self) -> None:
         """Wait briefly for outstanding confirms, ack the confirmed messages, requeue the rest."""
         source, target = self._source, self._target
-        with suppress(EndFailed, TargetBusy):
+        with suppress(EndFailed):
             if source.is_open and target.is_open:
                 target.wait(0, DRAIN_TIMEOUT)
                 self._settle()

@@ -48,6 +48,8 @@ class UnsettledMessages:
         self._in_order = in_order
         self.sent: deque[OutgoingMessage] = deque()
         """The messages that have been published and are waiting for a confirm."""
+        self.nacked: list[OutgoingMessage] = []
+        """The messages that the target has nacked, until `reset_sent` schedules their retry."""
         self.unsent: deque[OutgoingMessage] = deque()
         """The messages that are waiting to be published."""
         self.size = 0
@@ -60,8 +62,8 @@ class UnsettledMessages:
         """The number of messages still to be sent one at a time before the limit starts to grow."""
 
     def __len__(self) -> int:
-        """Return the number of sent and unsent messages, excluding messages set aside."""
-        return len(self.sent) + len(self.unsent)
+        """Return the number of messages, excluding those that are set aside."""
+        return len(self.sent) + len(self.nacked) + len(self.unsent)
 
     def clear(self) -> None:
         """Discard all state after the source was lost. The source redelivers the messages."""
@@ -160,10 +162,11 @@ class UnsettledMessages:
         self._ramp_up()
 
     def reset_sent(self) -> list[OutgoingMessage]:
-        """Move all sent messages back to the front of `unsent`, in order, and return them."""
-        unanswered = list(self.sent)
+        """Move the nacked and the sent messages to the front of `unsent`, and return them."""
+        unanswered = [*self.nacked, *self.sent]
         for outgoing in unanswered:
             outgoing.number, outgoing.returned = 0, None
+        self.nacked.clear()
         self.sent.clear()
         self.unsent.extendleft(reversed(unanswered))
         return unanswered
@@ -217,7 +220,7 @@ class UnsettledMessages:
 
     def _check(self) -> None:
         aside = [each for group in self._retry_groups.values() for each in group.messages]
-        held = [*self.sent, *self.unsent, *aside]
+        held = [*self.sent, *self.nacked, *self.unsent, *aside]
         assert len({each.tag for each in held}) == len(held), "a message is tracked twice"
         assert self.size >= sum(each.size for each in held), "the tracked size is too small"
         assert all(each.number for each in self.sent), "a sent message has no sequence number"

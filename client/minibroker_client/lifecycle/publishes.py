@@ -3,6 +3,9 @@
 Every built-in transport channel records its sequence numbers and confirms in a `PublishTracker`.
 The code that publishes on the channel uses the same tracker to match returned messages and to count
 the publishes that were lost. A publish needs an object of its own only if it is mandatory.
+
+The outbox, the bridge and `minibroker replay` each keep their own order of publishes, but all use
+`can_detect_unroutable` before a publish and `outcome_of` after it.
 """
 
 from __future__ import annotations
@@ -11,10 +14,12 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from threading import RLock
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
+
+from minibroker.wire.properties import has_delay
 
 from ..exceptions import MessageNacked, RecoverableConnectionError
-from ..transport.base import PropertyValues, Returned
+from ..transport.base import Capabilities, PropertyValues, Returned
 from .steps import ChannelIO
 
 Waiter: TypeAlias = Callable[[bool], None]
@@ -25,6 +30,46 @@ Content: TypeAlias = tuple[str, str, bytes]
 """A message's exchange, routing key and body."""
 Variant: TypeAlias = tuple[str | None, str]
 """A message's ID and the `repr` of its headers."""
+Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "refused", "unknown"]
+"""The end of a publish. Only a confirmed message may be deleted by its sender.
+
+| Outcome | Meaning | Sending it again |
+| --- | --- | --- |
+| confirmed | the broker is responsible for the message | duplicates it |
+| returned | the message reached no queue | succeeds once there is a route |
+| nacked | the broker cannot store the message now | may succeed at any time |
+| refused | the message itself is the problem | fails again |
+| unknown | there is no confirm, or none yet | may duplicate it |
+"""
+
+
+def can_detect_unroutable(
+    capabilities: Capabilities, exchange: str, headers: Mapping[str, Any] | None
+) -> bool:
+    """Return whether to set `mandatory`, because a return would prove that no queue has a message.
+
+    RabbitMQ's plugin returns each message that it delays, and still delivers it. A client cannot
+    query whether an exchange is, or is bound to, one of the plugin's.
+    """
+    if headers and exchange and not capabilities.delay and has_delay(headers):
+        return False
+    return capabilities.returns
+
+
+def outcome_of(answer: bool | Exception | None, is_returned: bool) -> Outcome:
+    """Return the outcome of a publish.
+
+    Args:
+        answer: `True` for an ack, `False` for a nack, `None` for neither, or the error with which
+            the broker or the client rejected the message.
+        is_returned: Whether a `basic.return` was matched to the publish. Returns are matched by
+            content, so one counts only together with its ack.
+    """
+    if answer is True:
+        return "returned" if is_returned else "confirmed"
+    if answer is None:
+        return "unknown"
+    return "nacked" if answer is False else "refused"
 
 
 @dataclass(slots=True, eq=False)
@@ -62,7 +107,7 @@ class PublishTracker:
         self.outstanding: dict[int, None] = {}
         """The unconfirmed sequence numbers, in ascending order."""
         self._nacked: set[int] = set()
-        self._reasons: deque[tuple[int, str]] = deque(maxlen=MAX_REASONS)
+        self._reasons: deque[tuple[int, str, bool]] = deque(maxlen=MAX_REASONS)
         self._waiting: dict[int, Waiter] = {}
         self._threshold_waiters: list[tuple[int, Waiter]] = []
         self.last = 0
@@ -83,13 +128,22 @@ class PublishTracker:
         tracker = getattr(channel, "confirms", None)
         return tracker if isinstance(tracker, cls) else cls()
 
-    def record_reason(self, number: int, reason: str) -> None:
+    def record_reason(self, number: int, reason: str, is_permanent: bool = False) -> None:
         """Record why a publish is nacked. Only backends give a reason."""
-        self._reasons.append((number, reason))
+        self._reasons.append((number, reason, is_permanent))
+
+    def permanent_reason(self, number: int) -> str | None:
+        """Return the reason for a nack, if the same message can never be accepted."""
+        found = (
+            text
+            for each, text, is_permanent in self._reasons.copy()
+            if is_permanent and each == number
+        )
+        return next(found, None)
 
     def reason_for(self, number: int) -> str:
         """Return the suffix for the error message of a nacked publish, or an empty string."""
-        return next((f": {text}" for each, text in self._reasons.copy() if each == number), "")
+        return next((f": {text}" for each, text, _ in self._reasons.copy() if each == number), "")
 
     def take_over(self, previous: PublishTracker, lost: int) -> None:
         """Inherit the unreported outcomes of a replaced channel, which lost `lost` publishes."""

@@ -35,8 +35,8 @@ class Outcomes:
         self.refusals = Refusals()
         self._publishers: dict[int, Publisher] = {}
         """The channel that published each mandatory message, by key."""
-        self._nacked: dict[int, StoredMessage] = {}
-        """The messages whose nack has not been raised yet, by key."""
+        self._nacked: dict[int, tuple[StoredMessage, str]] = {}
+        """The messages whose nack has not been raised yet, each with the reason, by key."""
         self._errors: dict[int, Exception] = {}
         """The other errors that have not been raised yet, by key."""
         self._returns: deque[tuple[int, Publisher, Returned]] = deque()
@@ -78,18 +78,26 @@ class Outcomes:
             self._release_waiter(key)
 
     def on_rejected(
-        self, key: int, message: StoredMessage, error: Exception | None, changes: int
+        self,
+        key: int,
+        message: StoredMessage,
+        error: Exception | None,
+        changes: int,
+        suffix: str = "",
     ) -> None:
-        """Handle a message that was rejected with `error`, or nacked if that is `None`."""
-        if self._pass_to_waiter(key, error or nack_error(*message[:2], key)):
+        """Handle a message that was rejected with `error`, or nacked if that is `None`.
+
+        `suffix` is the result of `PublishTracker.reason_for`.
+        """
+        if self._pass_to_waiter(key, error or nack_error(*message[:2], key, suffix)):
             return
         if self._should_report(key):
             if error is None:
-                self._nacked[key] = message
+                self._nacked[key] = message, suffix
             else:
                 self._errors[key] = error
         if self._store.is_durable:
-            reason = "the broker rejected the message (basic.nack)" if error is None else str(error)
+            reason = str(error or f"the broker rejected the message (basic.nack){suffix}")
             closes = isinstance(error, ChannelException)
             self.refusals.add(key, message, reason, changes, self._clock.monotonic(), closes=closes)
             self._release_waiter(key)
@@ -161,9 +169,10 @@ class Outcomes:
     def _raise_first(self) -> None:
         nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
+            first, suffix = nacked[0]
             raise MessageNacked(
                 f"the broker rejected {len(nacked)} messages, the first to exchange "
-                f"{nacked[0].exchange!r} with routing key {nacked[0].routing_key!r}"
+                f"{first.exchange!r} with routing key {first.routing_key!r}{suffix}"
             )
         if self._errors:
             raise self._errors.pop(next(iter(self._errors)))

@@ -23,7 +23,12 @@ from typing import cast
 from minibroker.common.real_time import monotonic
 
 from ..exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
-from ..lifecycle.publishes import MandatoryPublishes, PublishTracker
+from ..lifecycle.publishes import (
+    MandatoryPublishes,
+    PublishTracker,
+    can_detect_unroutable,
+    outcome_of,
+)
 from ..lifecycle.steps import ChannelIO, as_socket_channel, resolve
 from ..protocol.shell import SendTimeout
 from ..transport.background import background
@@ -242,9 +247,8 @@ class Sender:
         """Return whether to set `mandatory`. An outbox needs it to detect unroutable messages."""
         if message.mandatory or not self.store.is_durable:
             return message.mandatory
-        # RabbitMQ's plugin returns every delayed message, although it delivers the message later.
-        is_delayed = "x-delay" in message.properties.get("headers", ())
-        return self._host.capabilities.returns and not is_delayed
+        headers = message.properties.get("headers")
+        return can_detect_unroutable(self._host.capabilities, message.exchange, headers)
 
     # -- Confirms
 
@@ -285,10 +289,10 @@ class Sender:
     def _settle(self, channel: ConfirmChannel) -> None:
         for number, attempt in list(channel.attempts.items()):
             try:
-                acked = channel.raw.answer(number)  # this may call a backend, which may be down
+                answer = channel.raw.answer(number)  # this may call a backend, which may be down
             except self._connection_errors:
                 return  # the next connection resends the rest
-            if acked is None:
+            if answer is None:
                 continue  # confirms may arrive in any order
             del channel.attempts[number]
             key, mandatory = attempt.key, attempt.mandatory
@@ -296,14 +300,16 @@ class Sender:
             message = self.store.get(key)
             if message is None:
                 continue
-            if returned is not None:
-                self.outcomes.on_returned(key, message, returned, attempt.changes)
-            elif acked is not True and isinstance(acked, Exception):
-                self.outcomes.on_rejected(key, message, acked, attempt.changes)
-            elif acked:
+            outcome = outcome_of(answer, returned is not None)
+            if outcome == "confirmed":
                 self.outcomes.remove(key)
+            elif outcome == "returned":
+                assert returned is not None
+                self.outcomes.on_returned(key, message, returned, attempt.changes)
             else:
-                self.outcomes.on_rejected(key, message, None, attempt.changes)
+                error = answer if isinstance(answer, Exception) else None
+                reason = channel.tracker.reason_for(number)
+                self.outcomes.on_rejected(key, message, error, attempt.changes, reason)
 
     # -- Recovery
 

@@ -323,7 +323,7 @@ class RemoteChannel(MemoryChannel):
     def on_confirm(self, event: Confirmed) -> None:
         """Record a confirm, and the reason for a nack."""
         if isinstance(event, Nacked):
-            self.confirms.record_reason(event.tag, event.reason)
+            self.confirms.record_reason(event.tag, event.reason, event.is_permanent)
         super().on_confirm(event)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:

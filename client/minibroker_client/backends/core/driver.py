@@ -184,6 +184,12 @@ class Denied(Refused):
     __slots__ = ()
 
 
+class TooLarge(Refused):
+    """A message that exceeds the backend's size limit. A bridge treats it as unfit."""
+
+    __slots__ = ()
+
+
 @dataclass(slots=True)
 class Put:
     """The result of `Driver.put`.

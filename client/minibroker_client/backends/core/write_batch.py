@@ -27,6 +27,7 @@ from .driver import (
     QueueForbidden,
     Refused,
     SupportsQueueLocation,
+    TooLarge,
 )
 from .lease_table import LeaseTable
 from .renewer import BATCH_DELAY
@@ -54,6 +55,7 @@ class Nacked(Confirmed):
     """A negative confirm, with the backend's reason."""
 
     reason: str
+    is_permanent: bool
 
 
 class WriteBatch:
@@ -209,8 +211,8 @@ class WriteBatch:
             if not each.number:
                 refused += rejections
             elif rejections:
-                reason = rejections[0].reason
-                self._connection._send(Nacked(each.channel, each.number, False, False, reason))
+                why = rejections[0].reason, all(isinstance(one, TooLarge) for one in rejections)
+                self._connection._send(Nacked(each.channel, each.number, False, False, *why))
             else:
                 self._connection._send(Confirmed(each.channel, each.number, False, True))
         if refused_by_index:

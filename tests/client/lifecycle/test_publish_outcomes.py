@@ -1,0 +1,66 @@
+"""The outbox, the bridge and replay agree on the outcome of a delayed message."""
+
+import pytest
+
+from minibroker import Broker
+from minibroker.cli.replay_target import Targets
+from minibroker.wire.properties import Properties
+from minibroker_client import Connection
+from minibroker_client.bridge import Bridge, BridgeLink
+
+from ...cli.traces import published
+from ...support.waiting import TIMEOUT, wait_until
+
+HOUR = 3_600_000
+
+
+def through_outbox(url, exchange, headers, directory):
+    """Send one message with the key `nowhere`, and return whether it was reported as unroutable."""
+    with Connection(url, transport_options={"buffer": {"directory": directory}}) as connection:
+        connection.Producer().publish(1, exchange=exchange, routing_key="nowhere", headers=headers)
+        connection.wait_for_confirms(TIMEOUT)
+        return bool(connection.buffer.refused)
+
+
+def through_bridge(url, exchange, headers, _directory):
+    with Broker() as source, Connection(source) as connection:
+        connection.SimpleQueue("nowhere").put(1, headers=headers)
+        link = BridgeLink(name="up", source=source, queue="nowhere", target=url, exchange=exchange)
+        with Bridge(link) as bridge:
+            wait_until(lambda: (health := bridge.health()["up"]).forwarded or health.errors)
+            return "unroutable" in (bridge.health()["up"].last_error or "")
+
+
+def through_replay(url, exchange, headers, _directory):
+    properties = Properties(headers=headers)
+    message = published(exchange, "nowhere", properties=properties, mandatory=True)
+    with Targets(url) as targets:
+        targets.publish(message)
+        targets.wait_for_confirms()
+        return bool(targets.counts.returned)
+
+
+@pytest.mark.parametrize("send", [through_outbox, through_bridge, through_replay])
+@pytest.mark.parametrize(
+    ("target", "exchange", "delay", "is_unroutable"),
+    [
+        ("RabbitMQ", "later", HOUR, False),
+        ("RabbitMQ", "later", str(HOUR), False),
+        ("RabbitMQ", "later", -HOUR, True),  # as a consumer receives a message that was delayed
+        ("RabbitMQ", "later", 0, True),
+        ("RabbitMQ", "", HOUR, True),
+        ("MiniBroker", "amq.direct", HOUR, True),
+    ],
+)
+def test_a_delayed_message_is_unroutable_only_if_no_exchange_holds_it(
+    send, target, exchange, delay, is_unroutable, tmp_path, monkeypatch
+):
+    if target == "RabbitMQ":  # its plugin also returns the messages that it holds
+        monkeypatch.setattr("minibroker.model.channel.HELD", object())
+    with Broker() as broker, broker.listen(port=0) as server:
+        channel = broker.connect().channel()
+        channel.declare_exchange(
+            "later", "x-delayed-message", arguments={"x-delayed-type": "topic"}
+        )
+        url = server.url if target == "RabbitMQ" else server.native_url
+        assert send(url, exchange, {"x-delay": delay}, tmp_path) == is_unroutable
