@@ -59,13 +59,16 @@ MAX_REASON_LENGTH = 500
 """The number of characters of a server's reason string that are shown in errors."""
 PAYLOAD_FORMAT_INVALID = 0x99
 PERMANENT_FAILURES = frozenset(
-    {Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID}
-)
+    {
+        Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, Reason.PACKET_TOO_LARGE,
+        PAYLOAD_FORMAT_INVALID,
+    }
+)  # fmt: skip
 """The PUBACK reason codes for which a retry would fail in the same way."""
 MESSAGE_ERRORS: dict[int, type[Exception]] = {
     Reason.MALFORMED_PACKET: exceptions.FrameInvalid,
-    Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
     **dict.fromkeys(PERMANENT_FAILURES, exceptions.PreconditionFailed),
+    Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
 }
 """The DISCONNECT reason codes that a published message can cause, and the exception for each."""
 
