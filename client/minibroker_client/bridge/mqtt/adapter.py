@@ -210,6 +210,8 @@ class ServerNotes:
 
     warnings: set[str] = field(default_factory=set)
     unanswered: int = 0
+    has_mqtt5: bool = False
+    """Whether the server has accepted MQTT 5. A full server also closes without a reply."""
     mqtt3_only: bool = False
     """Whether the server supports only MQTT 3.1.1."""
     warned_of_discarding: bool = False
@@ -247,11 +249,12 @@ class MqttConnection:
             notes.mqtt3_only = True
         except ConnectUnanswered:
             notes.unanswered += 1
-            if not settings.falls_back or notes.unanswered < ATTEMPTS_BEFORE_FALLBACK:
+            may_fall_back = settings.falls_back and not notes.has_mqtt5
+            if not may_fall_back or notes.unanswered < ATTEMPTS_BEFORE_FALLBACK:
                 raise
             client = MqttClient(address, older)
         else:
-            notes.unanswered = 0
+            notes.has_mqtt5 = client.is_mqtt5
             return client
         self._warn_once(
             f"the server supports only MQTT {MQTT3}, so properties and headers are not forwarded"

@@ -214,6 +214,15 @@ def test_the_client_falls_back_to_mqtt_3_1_1(
     assert caplog.text.count("the server supports only MQTT 3.1.1") == 1
 
 
+def test_there_is_no_fallback_if_a_server_with_mqtt_5_stops_answering(near: BrokerEnd) -> None:
+    with MqttServer(answers_unknown=False) as server, Bridge(up(near, server)) as bridge:
+        wait_until(lambda: bridge.health()["up"].state == "running")
+        server.versions = ()  # as Mosquitto at `max_connections`
+        server.cut()
+        wait_until(lambda: len(server.connects) > 5)
+    assert set(server.connects) == {5}
+
+
 def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: BrokerEnd) -> None:
     with MqttServer(versions=(4,)) as server:
         for settings in ({"target": f"{server.url}?protocol=5"}, {"opposite": ["down"]}):
