@@ -48,6 +48,19 @@ def locations_of(connection: Connection) -> frozenset[tuple[object, ...]]:
     )
 
 
+def mqtt_sessions_of(connection: Connection) -> set[tuple[object, ...]]:
+    """Return the client ID, user and location for each MQTT URL that has an explicit client ID.
+
+    The user is included because it selects the virtual host or tenant on some servers.
+    """
+    return {
+        (client_id, each.userid, *_location(each))
+        for each in parameters_of(connection)
+        if family_of(each.transport) == "mqtt"
+        and (client_id := each.options(connection.transport_options).get("client_id"))
+    }
+
+
 def _location(where: Parameters) -> tuple[object, ...]:
     if where.broker is not None:
         return id(where.broker), where.virtual_host

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Sequence
+from itertools import combinations
 from typing import Self
 
 from .forwarding import Forwarder
 from .health import Health
 from .link import BridgeLink, LinkError
+from .locations import mqtt_sessions_of
 from .loops import reject_cycles, with_opposites
 
 
@@ -25,8 +28,8 @@ class Bridge:
         *links: The links to run.
 
     Raises:
-        LinkError: No link was given, two links have the same name, or the links would forward a
-            message back into a queue that it came from.
+        LinkError: No link was given, two links have the same name or MQTT client ID, or the links
+            would forward a message back into a queue that it came from.
 
     Example:
         ```python
@@ -55,6 +58,7 @@ class Bridge:
                 raise LinkError(f"two links are named {name!r}; give each link a unique name")
         linked = with_opposites(links)
         reject_cycles(linked)
+        _reject_shared_client_ids(linked)
         self._forwarders = [Forwarder(link) for link in linked]
         self._threads: list[threading.Thread] = []
 
@@ -120,3 +124,20 @@ class Bridge:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+
+def _reject_shared_client_ids(links: Sequence[BridgeLink]) -> None:
+    """Raise `LinkError` if two ends could lose messages by taking over each other's session.
+
+    Two targets only cause duplicates, unless a link discards a message for the lost connections.
+    """
+    ends = [(each, "source", mqtt_sessions_of(each._source_connection())) for each in links]
+    ends += [(each, "target", mqtt_sessions_of(each._target_connection())) for each in links]
+    for (one, side, sessions), (other, other_side, others) in combinations(ends, 2):
+        is_safe = side == other_side == "target" and one.unfit == other.unfit == "retry"
+        if not is_safe and (shared := sessions & others):
+            raise LinkError(
+                f"the {side} of link {one.name!r} and the {other_side} of link {other.name!r} both "
+                f"use the MQTT client ID {shared.pop()[0]!r}, so they would disconnect each other "
+                "and lose messages; give each its own client_id"
+            )
