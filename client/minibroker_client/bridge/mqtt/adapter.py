@@ -25,7 +25,7 @@ from ...transport.base import Address, Capabilities, Listener, TransportChannel,
 from ...transport.dialling import masked_url
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
-from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_of
+from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_matcher, topic_of
 from .settings import BRIDGE_ONLY, MQTT3, Settings, limit_warnings, settings_of
 
 logger = logging.getLogger("minibroker_client.bridge")
@@ -78,6 +78,10 @@ class MqttChannel:
         self._callback: Callable[[Any], None] | None = None
         self._unacked: deque[tuple[int, int]] = deque()
         self.highest_tag = 0
+        # A resumed session keeps the subscriptions of earlier filters, and MQTT cannot list them.
+        self._may_be_stale = settings.subscription_id and client.session_present
+        self._matches = topic_matcher(settings.topic_filter)
+        self._has_caught_up = self._warned_of_stale = False
 
     @property
     def closed(self) -> bool:
@@ -128,7 +132,33 @@ class MqttChannel:
         if self._settings.side == "to":
             messages.clear()  # a target has not subscribed
         while messages and callback is not None:
-            callback(self._delivery(messages.popleft()))
+            message = messages.popleft()
+            if self._may_be_stale and self._is_stale(message):
+                self._discard_stale(message)
+            else:
+                callback(self._delivery(message))
+
+    def _is_stale(self, message: Publish) -> bool:
+        """Return whether a message is outside the filter, or a copy for an overlapping one."""
+        subscriptions = message.properties.get("subscription_id", ())
+        if self._settings.subscription_id in subscriptions:
+            # Earlier messages may predate this subscription. QoS 0 messages can overtake them.
+            self._has_caught_up |= message.qos > 0
+            return False
+        return (self._has_caught_up and bool(subscriptions)) or not self._matches(message.topic)
+
+    def _discard_stale(self, message: Publish) -> None:
+        if not self._warned_of_stale:
+            self._warned_of_stale = True
+            logger.warning(
+                "bridge: from %s: discarding the messages for an earlier topic filter, such as %r. "
+                "Use a new client_id to start a session without that subscription",
+                self._client.where, message.topic,
+            )  # fmt: skip
+        if self._unacked:  # the ack must follow that of the previous delivery
+            self._unacked.append((self.highest_tag, message.identifier))
+        elif message.identifier:
+            self._client.ack(message.identifier)
 
     def _delivery(self, message: Publish) -> Delivery:
         self.highest_tag += 1

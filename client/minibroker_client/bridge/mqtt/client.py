@@ -428,7 +428,9 @@ class MqttClient:
         # 0x18: keep the retain flag, and send retained messages only for a new subscription.
         options = 0x19 if self.is_mqtt5 else 1
         subscription = mqtt.text(topic_filter) + bytes((options,))
-        contents = mqtt.number(self._free_identifier()) + self._properties({}) + subscription
+        number = self.limits.get("subscription_ids_available", 1) and self._settings.subscription_id
+        more = self._properties({"subscription_id": [number]} if number else {})
+        contents = mqtt.number(self._free_identifier()) + more + subscription
         self._send(mqtt.packet(mqtt.SUBSCRIBE, contents, 2))
         seconds = timeout or CONNECT_TIMEOUT
         self.pump_until(lambda: self._suback is not None, seconds, "did not reply to SUBSCRIBE")

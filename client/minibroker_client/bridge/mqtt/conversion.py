@@ -14,7 +14,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from decimal import Decimal
 from typing import Any
@@ -285,6 +285,22 @@ def filter_of(queue: str, prefix: str = "") -> str:
                 "level"
             )
     return topic_filter
+
+
+def topic_matcher(topic_filter: str) -> Callable[[str], object]:
+    """Return a predicate for whether a server may deliver a topic for `topic_filter`.
+
+    It allows for dialects, because the other messages are deleted. RabbitMQ reads `.` as `/` and
+    `*` as `+`, and EMQX removes a first level such as `$queue`.
+    """
+    levels = [
+        "/[^/]*" if level in {"+", "*"} else "(/.*)?" if level == "#" else f"/{re.escape(level)}"
+        for level in topic_filter.split("/")
+    ]
+    if topic_filter.startswith("$"):
+        levels[0] = f"({levels[0]})?"
+    pattern = re.compile("".join(levels).replace(r"\.", "[./]"), re.DOTALL)
+    return lambda topic: pattern.fullmatch(f"/{topic}")
 
 
 def _check_topic(topic: str, subject: str) -> None:

@@ -13,9 +13,10 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any
 from urllib.parse import parse_qsl
+from zlib import crc32
 
 from minibroker.common.advice import did_you_mean
-from minibroker.wire.mqtt import PropertyValues
+from minibroker.wire.mqtt import MAX_VARINT, PropertyValues
 
 from ...settings.options import parse_flag
 from ...settings.queries import options_for_urls
@@ -39,6 +40,8 @@ class Settings:
     """`"from"` for a source, `"to"` for a target."""
     client_id: str
     """The MQTT client ID. If it is empty, the server assigns one."""
+    subscription_id: int = 0
+    """A hash of the topic filter, or 0 if the client ID is derived from the filter anyway."""
     topic_filter: str = ""
     """The topic filter that a source subscribes to."""
     prefix: str = ""
@@ -109,6 +112,8 @@ def _source(link: BridgeLink, read: dict[str, Any]) -> Settings:
     client_id = _client_id(link.name, topic_filter)
     window = min(2 * link.confirm_window, MAX_WINDOW)
     values = {"client_id": client_id, **read}
+    if "client_id" in read:
+        values["subscription_id"] = crc32(topic_filter.encode()) % MAX_VARINT + 1
     return Settings(side="from", topic_filter=topic_filter, window=window, **values)
 
 
