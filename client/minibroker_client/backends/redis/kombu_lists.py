@@ -210,13 +210,17 @@ LIST_STEPS = {
         end)
     """,
     "purge": """
-        release_due(true)
-        local count = 0
-        for place = 1, lists do
-            count = count + redis.call('LLEN', KEYS[place])
-            redis.call('DEL', KEYS[place])
+        for _, key in ipairs({delayed, leases}) do
+            local ids = redis.call('ZRANGEBYSCORE', key, '-inf', now, 'LIMIT', 0, purge_batch)
+            if #ids > 0 then
+                redis.call('ZREM', key, unpack(ids))
+                redis.call('HDEL', bodies, unpack(ids))
+                return {#ids, ''}
+            end
         end
-        return count
+        local count = size()
+        unlink({unpack(KEYS, 1, lists)})
+        return {count}
     """,
 }
 
@@ -231,7 +235,7 @@ class ListLayout(Layout):
         super().__init__(queue, base)
         self.names = names
         self.keys = [*names.list_keys(queue), *self.keys]
-        self.counters = []
+        self.other_keys = []
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """Return an LPUSH command, or the `hold` script call for a delayed message."""

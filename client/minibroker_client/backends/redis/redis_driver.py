@@ -157,7 +157,8 @@ class RedisDriver:
         """Delete the queue's keys."""
         layout = self.layouts.pop(queue, None)
         if layout is not None:
-            self._call_after_acks(self.client.delete, *layout.keys, *layout.counters)
+            script = self._script(layout.scripts["delete"])
+            self._call_after_acks(script, [*layout.keys, *layout.other_keys])
 
     def forget(self, queue: str) -> None:
         """Drop the layout, and delete keys that this client wrote after the queue was deleted.
@@ -170,7 +171,7 @@ class RedisDriver:
         self._orphaned.discard(queue)
         if layout is not None and is_orphaned and self.names is None:
             self._hash.delete_unless_declared(
-                entity_key("q", queue), [*layout.keys, *layout.counters]
+                entity_key("q", queue), [*layout.keys, *layout.other_keys]
             )
 
     def queue_location(self, queue: str) -> str:
@@ -182,8 +183,12 @@ class RedisDriver:
         return int(self._run_script(self.layouts[queue], "size", self._lease_ms))
 
     def purge(self, queue: str) -> int:
-        """Delete the ready messages and return their number."""
-        return int(self._run_script(self.layouts[queue], "purge", self._lease_ms))
+        """Delete the ready messages and return their number. Other clients run between batches."""
+        layout, total, state = self.layouts[queue], 0, [b""]
+        while state:
+            count, *state = self._run_script(layout, "purge", self._lease_ms, *state)
+            total += count
+        return total
 
     # -- Messages
 

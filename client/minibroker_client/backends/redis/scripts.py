@@ -61,6 +61,7 @@ end
 _COMMON = """
 -- A reply exceeds this size by at most a few messages: 100 MiB would take the server seconds.
 local room = 8388608
+local purge_batch = 1000
 -- Redis does not roll back a failed script, so check the ACL before a message leaves its key. Each
 -- item of `commands` is a name and its number of arguments after the key.
 -- Redis 6.2 cannot query the ACL, so `with_denied_commands` fills in `denied` there.
@@ -84,6 +85,10 @@ end
 local function wake(key)
     redis.call('XTRIM', key, 'MAXLEN', 0)
     redis.call('XADD', key, '*', 'n', '1')
+end
+-- Unlike DEL, UNLINK frees a large key in the background.
+local function unlink(keys)
+    if type(redis.pcall('UNLINK', unpack(keys))) == 'table' then redis.call('DEL', unpack(keys)) end
 end
 local function map_of(list)
     local map = {}
@@ -128,14 +133,15 @@ return denied
 
 # Acks one stream entry, and appends 1 to a key, or 0 if the lease was lost. It is sent with every
 # call, so it is short. KEYS: stream, outcomes. ARGV: the token, as "ID count owner". A lost lease
-# acks the ID 0-0, so that a full server accepts the APPEND.
+# acks the ID 0-0, so that a full server accepts the APPEND. The key has no TTL while its consumer
+# exists, because the `volatile-*` policies would evict it.
 SILENT_ACK = """local r,s,g=redis.call,KEYS[1],'minibroker'
 local i,n,o=ARGV[1]:match'(%S+) (%d+) (.+)'
 local p=redis.pcall('XPENDING',s,g,i,i,'1')[1]
 local k=p and p[2]==o and p[4]==n+0
 r('XACK',s,g,k and i or '0-0')
 if k then r('XDEL',s,i) end
-if r('APPEND',KEYS[2],k and '1' or '0')==1 then r('EXPIRE',KEYS[2],86400) end"""
+r('APPEND',KEYS[2],k and '1' or '0')"""
 
 
 def pack_tokens(leases: Iterable[Leased]) -> bytes:
@@ -145,16 +151,22 @@ def pack_tokens(leases: Iterable[Leased]) -> bytes:
 
 
 def build_scripts(functions: str, steps: dict[str, str]) -> dict[str, str]:
-    """Assemble the complete script for each operation of a layout. All but `ack` can use `now`.
+    """Assemble the complete script for each operation of a layout.
+
+    All but `ack` and `delete` can use `now`.
 
     `take` replies with the messages and, on request, the remaining count. If there are no messages,
     it replies with the milliseconds until the next one is due and the keys to wait on, each with
     its last ID. An expiry sweep takes only the expired messages at the head, and replies with them
     and the next expiry time. If the topology checkpoint is outdated, the reply is nil.
+
+    `purge` does a limited amount of work. Its arguments are the lease duration and a state, which
+    is empty at first. It replies with a count and, unless it has finished, the next call's state.
     """
-    steps = {"size": "return size()", **steps, "take": _BEGIN_TAKE + steps["take"]}
+    defaults = {"size": "return size()", "delete": "unlink(KEYS)"}
+    steps = {**defaults, **steps, "take": _BEGIN_TAKE + steps["take"]}
     scripts = {
-        name: ("" if name == "ack" else NOW) + _COMMON + functions + step
+        name: ("" if name in {"ack", "delete"} else NOW) + _COMMON + functions + step
         for name, step in steps.items()
     }
     required = " ".join(sorted(set(re.findall(r"[A-Z]+/\d", scripts["take"]))))
@@ -221,6 +233,18 @@ local function expired_leases(own_lease)
     end
     return ids
 end
+local function last_delivered()
+    for _, row in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
+        if map_of(row).name == group then return map_of(row)['last-delivered-id'] end
+    end
+    error({err = 'NOGROUP the consumer group is missing'})
+end
+local function consumers()
+    local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)
+    return ipairs(found.err and {} or found)
+end
+-- A killed consumer can leave the outcomes of silent acks behind. A live one may still read them.
+local function expire_outcomes(name) redis.pcall('EXPIRE', KEYS[1] .. ':acks:' .. name, 86400) end
 -- Make up to `limit` delayed messages ready if they are due.
 local function release_due(limit)
     for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, limit)) do
@@ -294,12 +318,8 @@ STREAM_STEPS = {
             return redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'RETRYCOUNT', count)[1]
         end
         local function peek_undelivered()
-            for _, row in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
-                local info = map_of(row)
-                local last = info.name == group and info['last-delivered-id']
-                local read = last and redis.call('XREAD', 'COUNT', 1, 'STREAMS', KEYS[1], last)
-                if read then return read[1][2][1] end
-            end
+            local read = redis.call('XREAD', 'COUNT', 1, 'STREAMS', KEYS[1], last_delivered())
+            return read and read[1][2][1]
         end
         release_due(100)
         if ARGV[4] == '1' then
@@ -380,40 +400,44 @@ STREAM_STEPS = {
     "dismiss": """
         -- Delete consumers without pending entries. ARGV: consumer, or '' for all; minimum idle
         -- time in milliseconds. Permission errors are ignored.
-        local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)
-        if found.err then return end
-        for _, row in ipairs(found) do
+        for _, row in consumers() do
             local info = map_of(row)
             if info.pending == 0 and info.idle >= tonumber(ARGV[2]) and info.name ~= '-'
                 and (ARGV[1] == '' or ARGV[1] == info.name) then
                 redis.pcall('XGROUP', 'DELCONSUMER', KEYS[1], group, info.name)
+                expire_outcomes(info.name)
             end
         end
     """,
+    "delete": "for _, row in consumers() do expire_outcomes(map_of(row).name) end unlink(KEYS)",
     "purge": """
-        -- ARGV: lease duration.
-        for _, id in ipairs(expired_leases(ARGV[1])) do release(id, '0') end
-        release_due(-1)
-        local count, ids = 0, {}
-        local function drop()
+        -- The state is the ID of the last entry to delete, so that later publishes are kept.
+        local last, ids = ARGV[2], {}
+        if last == '' then
+            for _, id in ipairs(expired_leases(ARGV[1])) do release(id, '0') end
+            release_due(purge_batch)
+            for _, id in ipairs(redis.call('ZRANGE', KEYS[2], 0, purge_batch - 1)) do
+                redis.call('ZREM', KEYS[2], id)
+                if pending(id)[2] == '-' then ids[#ids + 1] = id end
+            end
             delete(ids)
-            count, ids = count + #ids, {}
+            local has_more = redis.call('ZCARD', KEYS[2]) > 0 or until_due(KEYS[3]) == 0
+            if has_more then return {#ids, ''} end
+            last = last_of(KEYS[1])[2]
         end
-        while true do
-            local id = redis.call('ZPOPMIN', KEYS[2])[1]
-            if not id then break end
-            if pending(id)[2] == '-' then ids[#ids + 1] = id end
-            if #ids == 500 then drop() end
+        -- Trimming is much faster than XDEL, but cannot skip the leased entries at the head.
+        local trimmed = redis.call('XPENDING', KEYS[1], group)[1] > 0 and 0
+            or redis.call('XTRIM', KEYS[1], 'MINID', '~', last, 'LIMIT', 10 * purge_batch)
+        if trimmed > 0 then return {#ids + trimmed, last} end
+        local count, previous = #ids, last_delivered()
+        while count < purge_batch and room > 0 do
+            local entries = redis.call('XRANGE', KEYS[1], '(' .. previous, last, 'COUNT', 20)
+            if #entries == 0 then return {count} end
+            ids = {}
+            for at, entry in ipairs(entries) do ids[at], room = entry[1], room - #entry[2][2] end
+            count, previous = count + redis.call('XDEL', KEYS[1], unpack(ids)), ids[#ids]
         end
-        drop()
-        while true do
-            local read = redis.call('XREADGROUP', 'GROUP', group, '-', 'COUNT', 500,
-                'STREAMS', KEYS[1], '>')
-            if not read then break end
-            for _, got in ipairs(read[1][2]) do ids[#ids + 1] = got[1] end
-            drop()
-        end
-        return count
+        return {count, last}
     """,
 }
 
@@ -431,9 +455,9 @@ local function release(id, delay)
     else redis.call('ZADD', KEYS[3], now + delay, id) end
 end
 -- Make the messages ready whose delay or lease is over.
-local function release_due()
+local function release_due(limit)
     for _, key in ipairs({KEYS[3], KEYS[2]}) do
-        for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
+        for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now, 'LIMIT', 0, limit)) do
             requires('HDEL/1 HGET/1 ZADD/2')
             redis.call('ZREM', key, id)
             release(id, '0')
@@ -467,7 +491,7 @@ SORTED_STEPS = {
         local function expiry_of(packed)
             return string.match(string.sub(packed, -40), '\\196\\7expires.(%d+)$')
         end
-        release_due()
+        release_due(-1)
         local out, size_of_out = {}, 0
         for _, id in ipairs(redis.call('ZRANGE', KEYS[1], 0, most - 1)) do
             if size_of_out >= room then break end
@@ -517,12 +541,19 @@ SORTED_STEPS = {
         end)
     """,
     "purge": """
-        release_due()
-        local ids = redis.call('ZRANGE', KEYS[1], 0, -1)
-        for _, id in ipairs(ids) do
-            redis.call('ZREM', KEYS[1], id)
+        -- The messages leave the queue at once, and their bodies are then deleted in batches.
+        -- The bodies from an interrupted or concurrent purge come first.
+        local purged, state, count = KEYS[1] .. ':purged', ARGV[2], 0
+        if state == '' and redis.call('ZCARD', purged) == 0 then
+            release_due(purge_batch)
+            if until_due(KEYS[2]) == 0 or until_due(KEYS[3]) == 0 then return {0, ''} end
+            state, count = 'renamed', redis.call('ZCARD', KEYS[1])
+            if count > 0 then redis.call('RENAME', KEYS[1], purged) end
+        end
+        for _, id in ipairs(redis.call('ZRANGE', purged, 0, purge_batch - 1)) do
+            redis.call('ZREM', purged, id)
             delete(id)
         end
-        return #ids
+        return (state == '' or redis.call('ZCARD', purged) > 0) and {count, state} or {count}
     """,
 }

@@ -93,6 +93,22 @@ def test_exactly_the_lost_leases_of_many_acks_are_reported(pair: Pair) -> None:
     assert lease(driver) == []
 
 
+@pytest.mark.parametrize("ending", ["dismissed", "deleted"])
+def test_the_outcomes_that_a_killed_consumer_has_left_expire(open_driver, ending):
+    killed, other = open_driver(), open_driver()
+    declare(killed)
+    declare(other)
+    put(killed, b"x")
+    killed.ack(lease(killed))
+    outcomes = key(killed, f":acks:{killed.consumer}")
+    other.client.set(outcomes, "1")
+    if ending == "deleted":
+        other.delete("q")
+    else:
+        other._delete_idle_consumers(other.layouts["q"], "", 0)
+    assert other.client.ttl(outcomes) > 0
+
+
 def test_a_consumer_that_slows_down_learns_of_a_lost_lease_from_its_acks(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

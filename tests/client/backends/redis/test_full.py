@@ -81,6 +81,17 @@ def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver)
         driver.delete("q")
 
 
+def test_acks_are_not_reported_as_lost_if_keys_with_a_ttl_are_evicted(driver, monkeypatch):
+    monkeypatch.setattr("minibroker_client.backends.redis.acks.REPORT_INTERVAL", 3600)
+    put(driver, *[b"x"] * 5)
+    leased = lease(driver)
+    driver.client.config_set("maxmemory-policy", "volatile-lru")
+    with full(driver.client):
+        lost = [found for each in leased for found in driver.write_ack([each])] + driver.ack([])
+    driver.client.config_set("maxmemory-policy", "noeviction")
+    assert lost == []
+
+
 def test_a_consumer_can_redeclare_its_queue_and_register(driver: RedisDriver) -> None:
     with full(driver.client):
         driver.declare(QueueInfo("q", {}))
