@@ -57,18 +57,18 @@ def test_the_wrapping_transport_logs_declarations(
 
 
 @pytest.mark.integration
-def test_the_contract_suite_runs_on_a_transport_that_the_environment_names(module: Path) -> None:
-    path = os.pathsep.join([str(module), os.environ.get("PYTHONPATH", "")])
-    named = {
-        "PYTHONPATH": path,
-        "MINIBROKER_TEST_TRANSPORT": "howto_sqlite",
-        "MINIBROKER_TEST_URL": f"sqlite:///{module}/contract.db",
+@pytest.mark.skipif(os.name != "posix", reason="the command is for a POSIX shell")
+def test_the_contract_command_passes_with_the_example_driver(module):
+    [command] = re.findall(r"```console\n\$ (.*?)```", HOWTO.read_text(encoding="utf-8"), re.DOTALL)
+    variables = {
+        "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
+        "PYTHONPATH": os.pathsep.join([str(module), os.environ.get("PYTHONPATH", "")]),
+        "PYTEST_ADDOPTS": "-p no:cacheprovider",
+        "TMPDIR": str(module),
     }
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
-    chosen = ["tests/client/transport/test_contract.py", "-k", "yours and confirmed"]
     done = subprocess.run(
-        [*command, *chosen], cwd=ROOT, env={**os.environ, **named}, timeout=120,
+        ["sh", "-c", command], cwd=ROOT, env={**os.environ, **variables}, timeout=120,
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "1 passed" in done.stdout
+    assert re.search(r"\d\d passed", done.stdout)

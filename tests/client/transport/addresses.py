@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from minibroker import Broker
-from minibroker_client.transport import register
-from minibroker_client.transport.base import Address
+from minibroker.wire.amqp.spec import ExchangeDelete, QueueDelete
+from minibroker_client.transport import get_transport, register
+from minibroker_client.transport.base import Address, Listener
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
 from ..backends.namespaces import KINDS, address_of, howto_driver, url_of
@@ -74,9 +76,16 @@ def from_environment() -> Iterator[Address]:
     """Yield the address that the environment names. See docs/backends/writing-a-transport.md."""
     url = os.environ["MINIBROKER_TEST_URL"]
     register(urlsplit(url).scheme, os.environ["MINIBROKER_TEST_TRANSPORT"])
-    yield address_of(url, OPTIONS)
+    address = address_of(url, OPTIONS)
+    # A transport need not implement the `prefix` option, which isolates the tests elsewhere.
+    with closing(get_transport(address.transport).connect(address)) as connection:
+        channel = connection.channel(Listener(print, print))
+        for method in LEFTOVERS:
+            channel.call(method)
+    yield address
 
 
+LEFTOVERS = QueueDelete("q"), ExchangeDelete("source"), ExchangeDelete("target")
 YOURS = {"yours": from_environment} if "MINIBROKER_TEST_TRANSPORT" in os.environ else {}
 OPTIONS = {"lease": 2}
 TRANSPORTS: dict[str, Callable[[], Iterator[Address]]] = {
