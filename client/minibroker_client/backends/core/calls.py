@@ -16,6 +16,7 @@ from .driver import Driver, DriverError, QueueForbidden, QueueMissing
 
 T = TypeVar("T")
 logger = logging.getLogger("minibroker_client.remote.remote_connection")
+MAX_WARNINGS = 100
 
 
 class Phase(Enum):
@@ -88,8 +89,8 @@ class DriverCalls:
             self.driver.close()
 
     def warn_once(self, text: str) -> None:
-        """Log a warning, unless this connection has already logged it."""
-        if text not in self._warnings:
+        """Log a warning, unless this connection has logged it or too many others."""
+        if text not in self._warnings and len(self._warnings) < MAX_WARNINGS:
             self._warnings.add(text)
             logger.warning("%s", text)
 

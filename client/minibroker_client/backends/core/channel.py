@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from minibroker.errors import MiniBrokerError, NotFound
-from minibroker.model.channel import Channel
+from minibroker.model.channel import SERVER_NAMED_PREFIX, Channel
 from minibroker.model.events import Confirmed
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
@@ -249,7 +249,22 @@ class RemoteChannel(MemoryChannel):
             return self.call_model("basic.publish", kombu.prepare_publish, message, mandatory)
         if not self.remote.topology.routes(message):
             self.refresh_topology("basic.publish")
+            if not (mandatory or self.inner.closed):
+                self._warn_if_undeclared(message)
         return None
+
+    def _warn_if_undeclared(self, message: Message) -> None:
+        """Warn about a message for a missing queue, which Kombu would have stored by its name."""
+        queue, properties = message.routing_key, message.properties
+        # A reply queue normally ends with its caller.
+        is_reply = queue.startswith(SERVER_NAMED_PREFIX) or (
+            properties.correlation_id is not None and not properties.reply_to
+        )
+        if queue and not (message.exchange or is_reply or self.remote.topology.routes(message)):
+            self.remote.calls.warn_once(
+                f"dropped a message for queue {queue!r}, which is not declared. Declare it before "
+                f"publishing, for example with declare=[Queue({queue!r})]"
+            )
 
     def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
