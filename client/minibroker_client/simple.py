@@ -13,7 +13,7 @@ from weakref import ref
 
 from minibroker.common.real_time import monotonic
 
-from .blocking.pulling import PULLING_SCHEMES, Puller, can_pull
+from .blocking.pulling import PULLING_SCHEMES, Puller, can_pull, empty_error
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exceptions import AccessRefused
@@ -172,7 +172,7 @@ class SimpleBase:
             try:
                 self.channel._client.drain_events(timeout)
             except TimeoutError:
-                raise Empty from None
+                raise empty_error(self.channel, self.queue) from None
             if not buffer and end is not None:
                 timeout = max(0.0, end - monotonic())
         return buffer.popleft()
@@ -191,7 +191,7 @@ class SimpleBase:
             return self.consumer._hand_out(self.buffer.popleft())
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)
         if message is None:
-            raise Empty
+            raise empty_error(self.channel, self.queue)
         return message
 
     def put(

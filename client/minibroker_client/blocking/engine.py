@@ -312,6 +312,11 @@ class Engine:
 
     # -- `drain_events`
 
+    def explain_discards(self, error: Exception, queue: str | None = None) -> None:
+        """Add a note to a timeout if a `memory://` broker has discarded the awaited messages."""
+        if explain := getattr(self.lifecycle.transport, "explain_discards", None):
+            explain(error, queue)
+
     def prepare_to_drain(
         self, lifecycle: Lifecycle, timeout: float | None = None
     ) -> TransportConnection:

@@ -53,6 +53,13 @@ def can_pull(queue: Queue, scheme: str) -> bool:
     )
 
 
+def empty_error(channel: Channel, queue: Queue) -> Empty:
+    """Return the exception for an empty queue, with a note if its messages were discarded."""
+    error = Empty()
+    channel._client._engine.explain_discards(error, queue.name)
+    return error
+
+
 class Puller:
     """Takes single messages from a queue on behalf of a `Consumer` that is not started.
 
@@ -162,7 +169,7 @@ class Puller:
         """
         channel, buffer = self._channel, self._consumer._buffer
         if end is not None and end <= monotonic() and not channel._transport.closed:
-            raise Empty
+            raise empty_error(channel, self._queue)
         arrived: list[tuple[Delivery, TransportChannel]] = []
         tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
         deadline, is_waiting = ReplyDeadline(time_until(end)), True
@@ -191,7 +198,7 @@ class Puller:
         is_waiting = False
         deliveries = [each for each, source in arrived if self._auto_ack or not source.closed]
         if expired and not (deliveries or buffer):
-            raise Empty
+            raise empty_error(channel, self._queue)
         return deliveries
 
     def _consume(self, tag: str, callback: Callable[[Delivery], None]) -> None:

@@ -10,6 +10,7 @@ broker and leaves it open.
 from __future__ import annotations
 
 import warnings
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -30,7 +31,48 @@ from .model_channel import to_client_error
 from .model_connection import MemoryConnection
 from .shared_brokers import UNREACHABLE_FROM_CHILD, NamedBrokers, Release
 
-brokers: NamedBrokers[Broker] = NamedBrokers()
+MAX_DISCARD_RECORDS = 1000
+_discarded: OrderedDict[tuple[str, str, str], int] = OrderedDict()
+"""The unexplained numbers of discarded messages, by broker name, virtual host and queue."""
+
+
+def _record_discards(name: str, broker: Broker) -> None:
+    for host in list(broker.vhosts.values()):
+        for queue in list(host.queues.values()):
+            if queue.enqueued:
+                _discarded.pop((name, host.name, queue.name), None)
+            if queue.message_count:
+                _discarded[name, host.name, queue.name] = queue.message_count
+    while len(_discarded) > MAX_DISCARD_RECORDS:
+        _discarded.popitem(last=False)
+
+
+class NamedConnection(MemoryConnection):
+    """A connection to `memory://name`, which can explain why a queue is empty."""
+
+    def __init__(self, inner: LocalConnection, address: Address, release: Release) -> None:
+        super().__init__(inner, address, release)
+        self._name = address.hostname or ""
+        self._discarded: dict[str, int] = {}
+        """The records that this connection has explained, and repeats for a polling program."""
+
+    def explain_discards(self, error: Exception, queue: str | None) -> None:
+        """Add a note if an earlier broker has discarded messages of `queue` or a consumed queue."""
+        host = self.inner.vhost
+        with host.lock:
+            consumers = [each for at in self.inner.channels for each in at.consumers.values()]
+            for name in {each.queue.name for each in consumers} if queue is None else {queue}:
+                if count := _discarded.pop((self._name, host.name, name), 0):
+                    self._discarded[name] = count
+                if name in self._discarded and not getattr(host.queues.get(name), "enqueued", 0):
+                    error.add_note(
+                        f"memory://{self._name} discarded {self._discarded[name]} message(s) in "
+                        f"queue {name!r} when its last connection closed. Keep one connection "
+                        "open, or use a data directory (file:PATH)"
+                    )
+
+
+brokers: NamedBrokers[Broker] = NamedBrokers(_record_discards)
 """The brokers for `memory://name` URLs, by name."""
 parent_brokers: set[str] = set()
 """In a worker's child process, the name of the worker's broker."""
@@ -62,6 +104,8 @@ class LocalTransport:
                 release()
             raise to_client_error(error, "connection.open") from error
         on_disk = getattr(broker, "directory", None) is not None
+        if release is not None and not on_disk:
+            return NamedConnection(cast("LocalConnection", inner), address, release)
         # A test broker, which has `plugins`, must fail where RabbitMQ would.
         if on_disk and address.options.get("runs_jobs") and not hasattr(broker, "plugins"):
             cast("LocalConnection", inner).waives_default_timeout = True

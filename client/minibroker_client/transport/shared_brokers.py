@@ -37,7 +37,8 @@ class _SharedBroker(Generic[BrokerT]):
 class NamedBrokers(Generic[BrokerT]):
     """Reference-counted brokers by name. Thread-safe. An instance lives as long as the process."""
 
-    def __init__(self) -> None:
+    def __init__(self, before_close: Callable[[str, BrokerT], None] | None = None) -> None:
+        self._before_close = before_close
         self._lock = threading.RLock()
         """Reentrant: the garbage collector may release a broker while this thread creates one."""
         self._shared: dict[str, _SharedBroker[BrokerT]] = {}
@@ -70,6 +71,8 @@ class NamedBrokers(Generic[BrokerT]):
             if any(condition(shared.broker) for condition in list(shared.keep_while.values())):
                 return
             del self._shared[name]
+            if self._before_close is not None:
+                self._before_close(name, shared.broker)
             # Close under the lock: a new broker may need the resources that this one releases.
             shared.broker.close()
 
