@@ -29,7 +29,7 @@ class PendingDeadLetter(NamedTuple):
 
     source: Leased
     reason: str
-    puts: list[Outgoing]
+    puts: Sequence[Outgoing]
     """One record for each target queue."""
 
 
