@@ -6,10 +6,11 @@ import pytest
 
 from ..namespaces import KINDS
 from .base import Resolver
-from .redis import FaultyRedis
+from .redis import FaultyRedis, FaultyValkey
 
 SERVERS = {
     "redis": FaultyRedis,
+    "valkey": FaultyValkey,
 }
 
 

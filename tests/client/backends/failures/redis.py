@@ -3,13 +3,14 @@
 from contextlib import ExitStack, contextmanager
 
 from ....support.installed import require_module
-from ....support.servers.backends import RedisServer
+from ....support.servers.backends import RedisServer, ValkeyServer
 from .base import HOST, FaultyServer
 
 USER = "application"
 
 
 class FaultyRedis(FaultyServer):
+    server_type = RedisServer
     causes = {  # noqa: RUF012 -- never changed
         "wrong_credentials": "invalid username-password pair",
         "expired_credentials": "user is disabled",
@@ -21,7 +22,7 @@ class FaultyRedis(FaultyServer):
     oversized = 2**20 + 1
 
     def __init__(self, directory):
-        self._server = RedisServer(directory)
+        self._server = self.server_type(directory)
         self.url = f"redis://{USER}:secret@{HOST}:{self._server.port}/0"
 
     def __enter__(self):
@@ -72,3 +73,7 @@ class FaultyRedis(FaultyServer):
 
     def _set_user(self, rules):
         self._admin.execute_command("ACL", "SETUSER", USER, *rules.split())
+
+
+class FaultyValkey(FaultyRedis):
+    server_type = ValkeyServer
