@@ -1,4 +1,4 @@
-"""Admission of requests to the Azure Service Bus stand-in: rights and throttling.
+"""Admission of requests to the Azure Service Bus stand-in: credentials, rights and quotas.
 
 Quoted titles are pages of the Service Bus documentation on learn.microsoft.com.
 """
@@ -17,6 +17,10 @@ MANAGEMENT_COST = 10
 """The credits for a request to the REST API. Sending, receiving or peeking costs 1 per message
 ("Throttling operations on Azure Service Bus").
 """
+TOKEN_ERRORS = {
+    "wrong": "InvalidSignature: The token has an invalid signature.",
+    "expired": "ExpiredToken: The token is expired.",
+}
 
 
 class Rejected(Exception):
@@ -31,6 +35,20 @@ class Unauthorized(Rejected):
 
     condition = "amqp:unauthorized-access"
     status = 401
+
+
+class AuthenticationFailed(Rejected):
+    """The token is invalid or has expired. Condition: Azure/azure-service-bus-java#354."""
+
+    condition = "com.microsoft:auth-failed"
+    status = 401
+
+
+class QuotaExceeded(Rejected):
+    """The queue is full. The SDK's `ServiceBusQuotaExceededError` has this condition."""
+
+    condition = "amqp:resource-limit-exceeded"
+    status = 403
 
 
 class Busy(Rejected):
@@ -50,6 +68,10 @@ class Access:
     def __init__(self, credits_per_second: int = 0) -> None:
         self.keys: dict[str, Mapping[str, Sequence[str]]] = {}
         """Each key's rights by queue, where "" is the namespace. Other keys have all rights."""
+        self.credentials: dict[str, str] = {}
+        """The keys that are "wrong" or "expired"."""
+        self.full = ""
+        """A regular expression for the names of the queues that have reached their size."""
         self.throttled: Counter[str] = Counter()
         """The number of further requests to throttle, by "OPERATION QUEUE"."""
         self.latencies: dict[str, float] = {}
@@ -59,6 +81,16 @@ class Access:
         self._credits_per_second = credits_per_second
         self._second = self._spent = 0
 
+    def authenticate(self, key: str) -> None:
+        """Raise `AuthenticationFailed` unless a key's tokens are valid."""
+        if text := TOKEN_ERRORS.get(self.credentials.get(key, "")):
+            raise AuthenticationFailed(text)
+
+    def check_space(self, queue: str) -> None:
+        """Raise `QuotaExceeded` if a queue is full ("Service Bus messaging exceptions")."""
+        if re.fullmatch(self.full, queue):
+            raise QuotaExceeded(f"The maximum entity size has been reached for {queue!r}.")
+
     def authorize(self, key: str, queue: str, right: Right | None) -> None:
         """Raise `Unauthorized` unless a key has a right, or with `None` any right, for a queue.
 
@@ -66,6 +98,8 @@ class Access:
         dead-letter queue, and Manage includes Send and Listen ("Service Bus access control with
         Shared Access Signatures").
         """
+        if self.credentials.get(key) == "expired":  # also for a connection that has a token
+            raise Unauthorized(TOKEN_ERRORS["expired"])
         if key not in self.keys:
             return
         rules = self.keys[key]

@@ -246,6 +246,7 @@ class Namespace:
 
     def accept(self, queue: Queue, messages: Sequence[Any]) -> list[int]:
         """Store the messages of one transfer, and return their numbers. Raises Rejected."""
+        self.access.check_space(queue.name)
         queue.choose_partition(messages)
         return [self.enqueue(queue, message) for message in messages]
 

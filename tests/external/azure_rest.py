@@ -56,9 +56,10 @@ class RestRequest(BaseHTTPRequestHandler):
         self.body = self.rfile.read(int(self.headers["Content-Length"] or 0))
         if self.command == "POST":
             return True
-        access = self.namespace.access
+        access, key = self.namespace.access, key_name(self.headers["Authorization"])
         try:
-            access.authorize(key_name(self.headers["Authorization"]), self.name, "Manage")
+            access.authenticate(key)
+            access.authorize(key, self.name, "Manage")
             access.admit("manage", self.name, MANAGEMENT_COST)
         except Rejected as error:
             self._fail(error.status, str(error))
@@ -66,9 +67,11 @@ class RestRequest(BaseHTTPRequestHandler):
         return True
 
     def do_POST(self) -> None:
-        """Add to the `keys`, `latencies` and `throttled` of `Access`, and send its `requests`."""
+        """Change the given attributes of `Access`, and send its `requests`."""
         access, given = self.namespace.access, json.loads(self.body)
         access.keys |= given.get("keys", {})
+        access.credentials |= given.get("credentials", {})
+        access.full = given.get("full", access.full)
         access.latencies |= given.get("latencies", {})
         access.throttled = +access.throttled + Counter(given.get("throttled", {}))
         self._respond(200, json.dumps(access.requests))

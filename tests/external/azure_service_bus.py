@@ -19,7 +19,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
-from .azure_access import Access, Busy, Rejected, key_name
+from .azure_access import Access, AuthenticationFailed, Busy, Rejected, key_name
 from .azure_management import MESSAGE_LOCK_LOST, Response, handle_request, outgoing, rejection
 from .azure_queues import Entry, Namespace, Queue, QueueNotFound
 from .azure_rest import RestRequest
@@ -153,6 +153,8 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
             if sock.recv(1, socket.MSG_PEEK) == b"A":
                 self._serve_amqp(sock.dup())
             else:
+                connections = {link.connection for link, _ in self.attached}
+                self.access.requests["connections "] = len(connections)
                 RestRequest(sock, self.namespace, self._delete)
         return True
 
@@ -253,7 +255,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
         except QueueNotFound:
             return  # its link is being closed
         is_request = queue is None or address.endswith(MANAGEMENT)
-        condition = None if queue is None or is_request else self._store(queue, raw)
+        condition = None if queue is None or is_request else self._store(delivery.link, queue, raw)
         delivery.local.condition = condition
         delivery.update(proton.Delivery.REJECTED if condition else proton.Delivery.ACCEPTED)
         delivery.settle()
@@ -267,13 +269,14 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
         if queue is not None:
             self.pump(queue)
 
-    def _store(self, queue: Queue, raw: bytes) -> Any:
+    def _store(self, link: Any, queue: Queue, raw: bytes) -> Any:
         """Store the messages of a transfer, or return the condition that rejects it."""
         if len(raw) > MAX_MESSAGE_SIZE:
             words = f"The received message (size:{len(raw)}) exceeds {MAX_MESSAGE_SIZE} bytes."
             return proton.Condition(MESSAGE_TOO_LARGE, words, {"size": len(raw)})
         messages = messages_in(raw)
         try:
+            self.access.authorize(link.connection.key, queue.name, "Send")
             self.access.admit("send", queue.name, len(messages))
             self.namespace.accept(queue, messages)
         except Rejected as error:
@@ -297,9 +300,10 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
 
     def _put_token(self, link: Any, request: Any) -> dict[str, Any]:
         """Return the `$cbs` response. The queue must exist, and the key must have a right to it."""
-        status, text = 202, "Accepted"
+        status, text, more = 202, "Accepted", {}
         link.connection.key = key_name(request.body)
         try:
+            self.access.authenticate(link.connection.key)
             queue = self.namespace.find(str((request.properties or {}).get("name")))
             self.access.authorize(link.connection.key, queue.name, None)
             self.access.admit("put-token", queue.name)
@@ -307,7 +311,9 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
             status, text = 404, str(error)
         except Rejected as error:
             status, text = error.status, str(error)
-        return {"status-code": proton.int32(status), "status-description": text}
+            if isinstance(error, AuthenticationFailed):
+                more = {"error-condition": proton.symbol(error.condition)}
+        return {"status-code": proton.int32(status), "status-description": text, **more}
 
     def _reply(self, request_link: Any, request: Any, properties: Any, body: Any) -> None:
         node = _address(request_link)

@@ -1,8 +1,10 @@
-"""The rules of an AWS account that moto's SQS omits: IAM policies and billing.
+"""The rules of an AWS account that moto's SQS omits: credentials, IAM policies, quotas and billing.
 
-An access key without a policy may do everything. Tests use two extra endpoints:
+An access key without a policy may do everything. Tests use these extra endpoints:
 
 - `PUT /policies/KEY` sets a key's policy: a JSON list of IAM statements, which all allow.
+- `PUT /credentials/KEY` makes a key "unknown" or "expired", or "valid" again.
+- `PUT /in-flight/QUEUE` sets a queue's limit of messages in flight.
 - `GET /usage/KEY` returns the key's `billed` and `denied` requests, counted by operation.
 
 Signatures are not checked, and only the JSON protocol is supported.
@@ -22,6 +24,11 @@ from werkzeug.wrappers import Request, Response
 ACCOUNT = "123456789012"
 CREDENTIAL = re.compile(r"Credential=([^/]*)/[^/]*/([^/]*)/")
 CHUNK = 64 * 1024
+# API reference, "Common Errors". Both have the status 403.
+CREDENTIAL_ERRORS = {
+    "unknown": ("InvalidClientTokenId", "InvalidClientTokenId", "The security token is invalid"),
+    "expired": ("ExpiredTokenException", "ExpiredToken", "The security token is expired"),
+}
 
 
 def required_actions(operation, arguments):
@@ -82,6 +89,8 @@ class Account:
         self._app = app
         self._recreation_delay = recreation_delay
         self._policies = {}
+        self._credentials = {}
+        self._in_flight_limits = {}
         self._usage = defaultdict(lambda: {"billed": Counter(), "denied": Counter()})
         self._deleted_at = {}
         self._lock = threading.Lock()
@@ -94,6 +103,12 @@ class Account:
             case ["", "policies", key]:
                 self._policies[key] = json.loads(request.get_data())
                 return Response("{}")
+            case ["", "credentials", key]:
+                self._credentials[key] = json.loads(request.get_data())
+                return Response("{}")
+            case ["", "in-flight", queue]:
+                self._in_flight_limits[queue] = json.loads(request.get_data())
+                return Response("{}")
             case ["", "usage", key]:
                 with self._lock:
                     return Response(json.dumps(self._usage[key]))
@@ -105,6 +120,8 @@ class Account:
         operation = request.headers.get("X-Amz-Target", "").rpartition(".")[2]
         signed = CREDENTIAL.search(request.headers.get("Authorization", ""))
         key, region = signed.groups() if signed else ("", "us-east-1")
+        if rejection := CREDENTIAL_ERRORS.get(self._credentials.get(key)):
+            return error(403, *rejection)
         # Service Authorization Reference, "Amazon SQS": the resource is the queue's ARN. ListQueues
         # has no queue, so a policy for particular queues does not allow it.
         name = arguments.get("QueueName") or arguments.get("QueueUrl", "").rpartition("/")[2]
@@ -121,13 +138,34 @@ class Account:
         if operation == "CreateQueue" and deleted_for < self._recreation_delay:
             code = "AWS.SimpleQueueService.QueueDeletedRecently"
             return error(400, "QueueDeletedRecently", code, f"{name} was deleted recently")
-        reply = Response.from_app(self._app, request.environ | {"wsgi.input": BytesIO(body)}, True)
+        if operation == "ReceiveMessage" and self._is_over_limit(request, name, arguments):
+            # Developer guide, "standard queue quotas": only a short poll returns the error.
+            if arguments.get("WaitTimeSeconds"):
+                return Response("{}", content_type="application/x-amz-json-1.0")
+            return error(400, "OverLimit", "OverLimit", f"{name} has too many messages in flight")
+        reply = self._forward(request, operation, body)
         if reply.status_code == 200 and operation == "DeleteQueue":
             self._deleted_at[resource] = time.monotonic()
         elif reply.status_code == 200 and operation == "ReceiveMessage":
             messages = json.loads(reply.get_data()).get("Messages", ())
             self._count(key, "billed", operation, billed_requests(messages) - 1)
         return reply
+
+    def _is_over_limit(self, request, name, arguments):
+        if name not in self._in_flight_limits:
+            return False
+        count = "ApproximateNumberOfMessagesNotVisible"
+        asked = json.dumps({"QueueUrl": arguments["QueueUrl"], "AttributeNames": [count]})
+        found = json.loads(self._forward(request, "GetQueueAttributes", asked.encode()).get_data())
+        return int(found["Attributes"][count]) >= self._in_flight_limits[name]
+
+    def _forward(self, request, operation, body):
+        changes = {
+            "HTTP_X_AMZ_TARGET": f"AmazonSQS.{operation}",
+            "CONTENT_LENGTH": str(len(body)),
+            "wsgi.input": BytesIO(body),
+        }
+        return Response.from_app(self._app, request.environ | changes, True)
 
     def _count(self, key, kind, operation, count):
         with self._lock:

@@ -152,6 +152,14 @@ class MotoServer(BackendServer):
         ]
         self._request("PUT", f"/policies/{key}", statements, {})
 
+    def set_credentials(self, key: str, state: str) -> None:
+        """Make an access key "unknown" or "expired", or "valid" again."""
+        self._request("PUT", f"/credentials/{key}", state, {})
+
+    def limit_in_flight(self, queue: str, limit: int) -> None:
+        """Set the number of messages that a queue can have in flight."""
+        self._request("PUT", f"/in-flight/{queue}", limit, {})
+
     def usage(self, key: str) -> Any:
         """Return an access key's `billed` and `denied` requests, counted by operation."""
         return self._request("GET", f"/usage/{key}", None, {})
@@ -288,6 +296,18 @@ class ServiceBusServer(BackendServer):
     def add_key(self, name: str, rights: Mapping[str, Sequence[str]]) -> None:
         """Limit a key to the given rights for each queue. The queue "" is the whole namespace."""
         self._control(keys={name: rights})
+
+    def set_credentials(self, key: str, state: str) -> None:
+        """Make a key "wrong" or "expired", or "valid" again."""
+        self._control(credentials={key: state})
+
+    def set_full(self, pattern: str) -> None:
+        """Reject new messages in the queues whose names match a regular expression, or in none."""
+        self._control(full=pattern)
+
+    def count_connections(self) -> int:
+        """Return the number of AMQP connections that have a link."""
+        return self._control()["connections "]
 
     def set_latency(self, prefix: str, seconds: float) -> None:
         """Delay the message store for some queues. With 0, it responds before a drain does."""
