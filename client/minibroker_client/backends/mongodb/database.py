@@ -27,6 +27,12 @@ NOT_WRITABLE_PRIMARY = 10107
 AUTHENTICATION_FAILED = 18
 DENIED = frozenset({13, 8000})
 """The error codes for a missing privilege, and for a limit or missing privilege on Atlas."""
+REJECTED_DOCUMENT = frozenset({2, 121, 10334, 11000})
+"""The codes of write errors that concern only one document: it has an invalid value, fails the
+collection's validator, is too large, or violates a unique index.
+"""
+ATLAS_FULL = "you are over your space quota"
+"""Only this text distinguishes a full cluster from a denial (Atlas manual, "FAQ: Storage")."""
 
 
 class Database:
@@ -68,6 +74,8 @@ class Database:
                 **pymongo_tls_options(address),
             )
         except (self.errors.PyMongoError, ValueError) as error:
+            if _is_failed_lookup(error.__context__):  # pymongo raises `ConfigurationError` for it
+                raise DriverError(f"MongoDB: the DNS lookup failed: {error}") from error
             raise ValueError(f"mongodb:// {error}") from error
         try:
             self._database = self.call(
@@ -137,8 +145,15 @@ class Database:
 
 
 def is_denied(error: DriverError) -> bool:
-    """Return whether `Database.call` failed because of the user's privileges or account limits."""
-    return getattr(error.__cause__, "code", None) in DENIED
+    """Return whether `Database.call` failed because of privileges or a lasting account limit."""
+    return getattr(error.__cause__, "code", None) in DENIED and ATLAS_FULL not in str(error)
+
+
+def _is_failed_lookup(error: BaseException | None) -> bool:
+    """Return whether dnspython got no answer, as opposed to rejecting an invalid name."""
+    dns = import_optional("dns.resolver", "mongodb")
+    no_server = dns.Timeout, dns.NoNameservers, dns.NoResolverConfiguration
+    return isinstance(error, (*no_server, dns.NXDOMAIN, dns.NoAnswer))
 
 
 def pymongo_tls_options(address: Address) -> dict[str, Any]:

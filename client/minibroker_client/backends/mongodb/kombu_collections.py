@@ -16,7 +16,7 @@ from ..core.driver import DriverError
 from ..kombu.bindings import KombuBinding
 from ..kombu.envelope import uses_kombu_envelope
 from ..kombu.peers import KombuPeers, PeersUnavailable
-from .database import Database, is_denied
+from .database import REJECTED_DOCUMENT, Database, is_denied
 from .documents import KOMBU_INDEX
 
 KOMBU_DATABASE = "kombu_default"
@@ -46,7 +46,8 @@ class KombuCollections(KombuPeers):
         try:
             return self._database.call(function, *arguments, **options)
         except DriverError as error:
-            if is_denied(error) or self._database.write_error(error):
+            is_rejected = self._database.write_error(error).get("code") in REJECTED_DOCUMENT
+            if is_denied(error) or is_rejected:
                 raise PeersUnavailable(str(error)) from error
             raise
 
@@ -63,9 +64,12 @@ class KombuCollections(KombuPeers):
             return False
 
     def has_queue(self, queue: str) -> bool:
-        """Return whether the queue has a message or a binding."""
-        collections = self.messages, self._routing
-        return any(self._call(each.find_one, {"queue": queue}, ["_id"]) for each in collections)
+        """Return whether the queue has a message or a binding, or may have unreadable ones."""
+        both = self.messages, self._routing
+        try:
+            return any(self._call(each.find_one, {"queue": queue}, ["_id"]) for each in both)
+        except PeersUnavailable:
+            return True
 
     def bindings(self, exchange: str) -> list[KombuBinding]:
         """Read the exchange's documents in the routing collection."""

@@ -38,7 +38,7 @@ from ..core.topology import entity_key
 from ..kombu.bindings import KombuTopology
 from ..kombu.envelope import uses_kombu_envelope
 from ..transport import RemoteTransport
-from .database import Database
+from .database import REJECTED_DOCUMENT, Database
 from .documents import KombuFormat, NativeFormat, ServerClock
 from .indexes import Indexes
 from .kombu_collections import KOMBU_DATABASE, KombuCollections
@@ -65,10 +65,6 @@ CLEANUP_TIMEOUT = 3.0
 """Seconds allowed for deleting messages that were published to deleted queues."""
 DOCUMENT_SIZE = {"size": {"$bsonSize": "$$ROOT"}}
 """A projection of each document's size in bytes. It requires MongoDB 4.4."""
-REJECTED_DOCUMENT = frozenset({2, 121, 10334, 11000})
-"""The codes of write errors that concern only one document: it has an invalid value, fails the
-collection's validator, is too large, or violates a unique index.
-"""
 
 
 @with_old_names(DRIVER_NAMES)
@@ -158,9 +154,10 @@ class MongoDriver:
         return int(self._call(self.messages.count_documents, due))
 
     def purge(self, queue: str) -> int:
-        """Delete the ready messages and return their number."""
-        self._release_due(queue)
-        return self._delete(self.format.ready_filter(queue))
+        """Delete the ready messages and return their number. A full server allows only deletes."""
+        self._sync_clock()
+        due, _ = self.format.release_due(queue)
+        return self._delete(due) + self._delete(self.format.ready_filter(queue))
 
     def _release_due(self, queue: str) -> None:
         """Make the messages ready whose lease or delay has ended."""

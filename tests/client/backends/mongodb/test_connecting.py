@@ -6,6 +6,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import dns.name
+import dns.resolver
 import pymongo
 import pytest
 from pymongo.monitoring import CommandListener
@@ -156,6 +158,28 @@ def test_a_url_that_pymongo_rejects_raises_value_error(address: Address) -> None
     two = replace(address, hostname="a:1,b:2", port=None, query="directConnection=true")
     with pytest.raises(ValueError, match="^mongodb:// .*multiple hosts"):
         MongoDriver(two)
+
+
+@pytest.mark.parametrize(
+    ("url", "outcome", "raised"),
+    [
+        ("a.b.test", dns.resolver.LifetimeTimeout(timeout=1, errors=[]), DriverError),
+        ("a.b.test", dns.resolver.NoNameservers(), DriverError),
+        ("a.b.test", dns.resolver.NXDOMAIN(), DriverError),
+        ("a..b.test", dns.name.EmptyLabel(), ValueError),
+        ("a.b.test:27017", dns.resolver.NXDOMAIN(), ValueError),
+        ("a.b.test/?directConnection=true", dns.resolver.NXDOMAIN(), ValueError),
+    ],
+)
+def test_a_failed_seed_list_lookup_is_a_connection_error_but_an_invalid_url_is_not(
+    monkeypatch: pytest.MonkeyPatch, url: str, outcome: Exception, raised: type[Exception]
+) -> None:
+    def resolve(*_: Any, **__: Any) -> None:
+        raise outcome
+
+    monkeypatch.setattr(dns.resolver, "resolve", resolve)
+    with pytest.raises(raised, match="DNS lookup failed" if raised is DriverError else "mongodb"):
+        MongoDriver(Parameters().with_url(f"mongodb+srv://{url}").address({}))
 
 
 def test_an_unreachable_server_raises_driver_error(address: Address) -> None:

@@ -64,6 +64,7 @@ def test_bulk_changes_are_split_into_bounded_batches(
     lease(driver)
     expire_leases(driver)
     database.command("profile", 2)
+    driver._release_due("q")
     assert driver.size("q") == driver.purge("q") == 5
     put(driver, *five)
     driver.delete("q")

@@ -5,7 +5,8 @@ standalone server.
 from __future__ import annotations
 
 import secrets
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pymongo
@@ -13,12 +14,15 @@ import pytest
 
 from minibroker_client import Connection, Queue, exceptions
 from minibroker_client.backends.core.driver import DriverError, RegistryUnavailable
+from minibroker_client.backends.kombu.bindings import KombuBinding
+from minibroker_client.backends.kombu.peers import PeersUnavailable
 from minibroker_client.backends.mongodb import MongoDriver
 
 from ....support.servers.backends import MongoServer
 from ....support.waiting import TIMEOUT
 from ..drivers import bodies, declare, lease, put
 from ..namespaces import address_of
+from .conftest import expire_leases
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.integration
 RETRY = {"interval_start": 0.05, "interval_step": 0, "max_retries": 1000}
+ATLAS_ERROR = 8000
 USERS = {"admin": ("boss", "root"), "jobs": ("worker", "readWrite")}
 """Each user's name and role, by authentication database. The password is `p@ss`."""
 
@@ -147,14 +152,55 @@ def test_a_user_who_cannot_write_the_topology_reads_it_and_detects_its_loss(
             driver.topology.version()
 
 
-def test_a_temporary_failure_does_not_make_the_registry_unavailable(
-    server: MongoServer, admin: Any
+@pytest.mark.parametrize(
+    ("code", "text", "is_denial"),
+    [
+        (64, "timed out", False),
+        (ATLAS_ERROR, "you are over your space quota, using 513 MB of 512 MB", False),
+        (ATLAS_ERROR, "user is not allowed to do action", True),
+    ],
+)
+def test_only_a_denial_makes_the_registry_or_kombus_collections_unavailable(
+    server: MongoServer, admin: Any, code: int, text: str, is_denial: bool
 ) -> None:
     with closing(MongoDriver(address_of(url_of(server, "boss"), {}))) as driver:
-        fail_next(admin, "update", writeConcernError={"code": 64, "errmsg": "timed out"})
-        with pytest.raises(DriverError, match="timed out") as raised:
-            driver.registry.register("a" * 16, "", 60)
-    assert not isinstance(raised.value, RegistryUnavailable)
+        for write in (
+            partial(driver.registry.register, "a" * 16, "", 60),
+            partial(driver.peers.set_binding, KombuBinding("x", "", "", "q"), True),
+        ):
+            # Only this form of the fail point can set the text.
+            fail_next(admin, "update", writeConcernError={"code": code, "errmsg": text})
+            with pytest.raises(DriverError, match=text) as raised:
+                write()
+            assert isinstance(raised.value, RegistryUnavailable | PeersUnavailable) == is_denial
+
+
+def test_a_kombu_queue_that_cannot_be_read_may_exist(server: MongoServer, admin: Any) -> None:
+    with closing(restricted_driver(server, admin, facts=["find"])) as driver:
+        assert driver.peers.has_queue("q")
+
+
+@contextmanager
+def over_quota(admin: Any) -> Iterator[None]:
+    """Reject all writes but deletes, as a free Atlas cluster does when it is full."""
+    writes = ["insert", "update", "findAndModify", "createIndexes"]
+    data = {"failCommands": writes, "errorCode": ATLAS_ERROR}
+    admin.command("configureFailPoint", "failCommand", mode="alwaysOn", data=data)
+    try:
+        yield
+    finally:
+        admin.command("configureFailPoint", "failCommand", mode="off")
+
+
+def test_purge_makes_room_on_a_full_server(server: MongoServer, admin: Any) -> None:
+    with closing(MongoDriver(address_of(url_of(server, "boss"), {}))) as driver:
+        put(driver, b"expired lease", b"leased", b"ready")
+        lease(driver, 1)
+        expire_leases(driver)
+        driver.messages.update_one({"body": b"leased"}, {"$set": {"until": 2**60}})
+        with over_quota(admin):
+            assert driver.purge("q") == 2
+        assert driver.messages.count_documents({}) == 1
 
 
 def test_a_rejection_in_a_batch_without_a_majority_confirms_nothing(
