@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 from ..core.deduplication import record_leased_ids
@@ -12,7 +13,7 @@ from ..core.driver import Leased, QueueMissing
 from ..core.missing_queues import MissingQueues
 from .messages import MAX_BATCH_SIZE, Receipt, decode_message
 from .polls import Polls
-from .requests import Forbidden
+from .requests import Forbidden, OverLimit
 
 LONG_POLL_SECONDS = 20
 POLL_VISIBILITY_TIMEOUT = 5
@@ -146,7 +147,8 @@ class Receiver:
     def _short_poll(self, queue: str, limit: int) -> list[Leased]:
         if (found := self.polls.take(queue, limit)) or self.polls.is_polling(queue):
             return found
-        found = self.receive(queue, limit, 0)
+        with suppress(OverLimit):  # keep the connection, whose acks make room; a long poll waits
+            found = self.receive(queue, limit, 0)
         (self._quiet.discard if found else self._quiet.add)(queue)
         return found
 

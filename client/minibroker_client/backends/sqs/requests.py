@@ -45,6 +45,10 @@ class Forbidden(Rejected, QueueForbidden):
     """The credentials lack permission for the request."""
 
 
+class OverLimit(DriverError):
+    """A queue has the maximum number of messages in flight."""
+
+
 class Requests:
     """Makes one driver's requests. Thread-safe. Raises `DriverError` for errors it cannot retry."""
 
@@ -133,7 +137,7 @@ def _queue_of(arguments: dict[str, Any]) -> str:
 def _convert_error(error: Any, code: str, queue: str) -> DriverError:
     status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 400)
     if code in THROTTLING_CODES or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-        return DriverError(f"SQS: {error}")
+        return (OverLimit if code == "OverLimit" else DriverError)(f"SQS: {error}")
     if code not in ACCESS_DENIED_CODES:
         return Rejected(f"SQS: {error}", code)
     action = error.operation_name.removesuffix("Batch")  # IAM has no separate batch actions
