@@ -245,13 +245,24 @@ class RemoteChannel(MemoryChannel):
         if found is not None and found.route_cache.get(key):
             return None
         message, kombu = Message(exchange, key, properties, body), self.remote.kombu
+        names: list[str] | None = None
         if kombu.is_active and not self.inner.closed:
-            return self.call_model("basic.publish", kombu.prepare_publish, message, mandatory)
-        if not self.remote.topology.routes(message):
+            names = self.call_model("basic.publish", kombu.prepare_publish, message, mandatory)
+        elif not self.remote.topology.routes(message):
             self.refresh_topology("basic.publish")
             if not (mandatory or self.inner.closed):
                 self._warn_if_undeclared(message)
-        return None
+        if key and not (exchange or names) and self._may_be_forbidden(key):
+            # Instead of confirming the message as unroutable, let `put` nack it with the reason.
+            return [key] if self.inner._confirm_mode and not mandatory else names
+        return names
+
+    def _may_be_forbidden(self, queue: str) -> bool:
+        """Return whether the backend may have hidden a queue because access to it is denied."""
+        check = getattr(self.remote.driver, "may_hide_queues", None)
+        if check is None or self.inner.closed or queue in self.remote.vhost.queues:
+            return False
+        return bool(self.call_model("basic.publish", self.remote.calls.call, check))
 
     def _warn_if_undeclared(self, message: Message) -> None:
         """Warn about a message for a missing queue, which Kombu would have stored by its name."""

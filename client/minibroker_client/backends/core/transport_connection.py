@@ -63,10 +63,12 @@ class RemoteTransportConnection(ModelConnection):
         return missing is not None and missing.is_reported(queue)
 
     def is_provisioned(self, queue: str) -> bool:
-        """Return whether a queue exists in a backend that stores no declarations."""
+        """Return whether an accessible queue exists in a backend that stores no declarations."""
+        remote = self.remote
+        find = getattr(remote.driver, "find_queue", None)  # returns `None` if access is denied
         try:
-            with self.remote.lock:
-                return self.remote.topology.is_local and self.remote.kombu.has_queue(queue)
+            with remote.lock:
+                return bool(find and remote.topology.is_local and remote.calls.call(find, queue))
         except MiniBrokerError as error:
             raise self.handle_error(error, "queue.declare") from error
 

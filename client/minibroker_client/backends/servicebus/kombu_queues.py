@@ -17,10 +17,14 @@ class KombuQueues(KombuPeers):
         self._kombu_prefix = str(address.options.get("queue_name_prefix", namespace.prefix))
         self.uses_envelope = uses_kombu_envelope(address.options)
 
-    def has_queue(self, queue: str) -> bool:
-        """Return whether a link can attach to the queue, which needs only Send or Listen."""
+    def find(self, queue: str) -> bool | None:
+        """Return whether a queue exists, or `None` with neither Send nor Listen rights."""
         exists = self._namespace.sender(queue).can_open()
-        return bool(self._namespace.receiver(queue).can_open()) if exists is None else exists
+        return self._namespace.receiver(queue).can_open() if exists is None else exists
+
+    def has_queue(self, queue: str) -> bool:
+        """Return whether the queue may exist. If access is denied, the operation reports that."""
+        return self.find(queue) is not False
 
     def has_unread_backlog(self, queue: str) -> bool:
         """Return whether Kombu maps the name to a different queue, which has messages."""

@@ -87,19 +87,19 @@ class Azure:
                     or status in THROTTLED_STATUS_CODES
                 )
                 if not is_throttled or (pause := next(pauses, None)) is None:
-                    raise DriverError(f"Service Bus: {error}") from error
+                    # The library's own text omits the reason for which a token was rejected.
+                    reason = cause if isinstance(cause, self.amqp.TokenAuthFailure) else error
+                    raise DriverError(f"Service Bus: {reason}") from error
             logger.warning("Service Bus has throttled a request, retrying in %g s", pause)
             time.sleep(pause)
 
     def is_forbidden(self, error: DriverError) -> bool:
         """Return whether a call failed because the credentials are invalid or lack a right."""
-        cause, condition, status = error_details(error.__cause__)
+        _, condition, status = error_details(error.__cause__)
         return (
             isinstance(error.__cause__, self.errors.ServiceBusAuthorizationError)
             or condition == UNAUTHORIZED
             or status == 401
-            # The library discards the status of a token rejection that has an error condition.
-            or (isinstance(cause, self.amqp.TokenAuthFailure) and status is None)
         )
 
     def is_denial(self, error: DriverError) -> bool:
@@ -145,9 +145,10 @@ class Link:
             except QueueGone:
                 return False
             except DriverError as error:
-                if not self.azure.is_denial(error):
+                if self.azure.is_forbidden(error):
+                    return None
+                if not isinstance(error.__cause__, self.azure.errors.MessagingEntityDisabledError):
                     raise
-                return None
         return True
 
     def is_idle(self, timeout: float) -> bool:
@@ -200,6 +201,7 @@ class Link:
             def open_and_keep_transport(**options: Any) -> None:
                 try:
                     open_connection(**options)
+                    _keep_token_status(handler._cbs_authenticator)
                 finally:  # after a failure, the library discards the connection with an open socket
                     transport = handler._connection and handler._connection._transport
                     if transport is not self._transport:
@@ -256,6 +258,12 @@ class Link:
         """Close the link. Unsettled messages stay locked. Never raises."""
         with self._lock:
             self._drop()
+
+
+def _keep_token_status(authenticator: Any) -> None:
+    """Hide a token reply's error condition, for which the library discards the status and text."""
+    on_reply = authenticator._on_execute_operation_complete
+    authenticator._on_execute_operation_complete = lambda *reply: on_reply(*reply[:4])
 
 
 def is_detached(link: Any) -> bool:

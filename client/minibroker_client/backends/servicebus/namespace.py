@@ -128,9 +128,8 @@ class Namespace:
         except DriverError as error:
             if not self.azure.is_denial(error):
                 raise
-            logger.info(
-                "azureservicebus:// is not permitted to create queues: they must already exist"
-            )
+            level = logging.INFO if self.azure.is_forbidden(error) else logging.WARNING  # a quota
+            logger.log(level, "cannot create queues, so they must already exist: %s", error)
             self.admin = None
 
     def create_if_missing(self, queue: str, dead_letter_expired: bool = False) -> None:

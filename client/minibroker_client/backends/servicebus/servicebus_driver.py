@@ -113,6 +113,7 @@ class ServiceBusDriver(LeasesByLevels):
         named = kombu_queue_name if self.uses_envelope else queue_name
         self.namespace = Namespace(address, prefix, creates, self.lease_seconds, named)
         self.peers = KombuQueues(self.namespace, address)
+        self.find_queue = self.peers.find
         self._has_warned_about_envelopes = False
         self._dead_lettering_queues: set[str] = set()
         """Queues with a dead-letter exchange, whose messages the service must not expire."""

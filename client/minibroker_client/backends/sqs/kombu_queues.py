@@ -14,7 +14,7 @@ from ..core.shared import queue_name_prefix
 from ..kombu.envelope import uses_kombu_envelope
 from ..kombu.peers import KombuPeers
 from .messages import FIFO, KombuFormat, queue_name
-from .requests import QueueGone, Rejected, Requests
+from .requests import Forbidden, QueueGone, Rejected, Requests
 
 logger = logging.getLogger("minibroker_client.remote.kombu")
 COUNT = "ApproximateNumberOfMessages"
@@ -77,41 +77,50 @@ class KombuQueues(KombuPeers):
         """Warn once if a declared queue is neither predefined nor in SQS under `name`."""
         if self._predefined and not self.predefined_url(queue) and queue not in self._checked:
             self._checked.add(queue)
-            if self._find(name) is None:
+            if not self._exists(name):
                 text = "queue %r cannot be used: create it in SQS, and add it to predefined_queues"
                 logger.warning(text, queue)
 
-    def _find(self, name: str) -> str | None:
-        try:
-            return str(self._requests.call(self._client.get_queue_url, QueueName=name)["QueueUrl"])
-        except (QueueGone, Rejected):
-            return None
+    def _url(self, name: str) -> str:
+        return str(self._requests.call(self._client.get_queue_url, QueueName=name)["QueueUrl"])
 
-    def has_queue(self, queue: str) -> bool:
-        """Return whether the queue is predefined, or exists in SQS."""
+    def _exists(self, name: str) -> bool | None:
+        """Return whether an SQS queue exists, or `None` if access is denied."""
+        try:
+            return bool(self._url(name))
+        except Forbidden:
+            return None
+        except QueueGone:
+            return False
+        except Rejected as error:
+            if error.code == "InvalidParameterValue":  # no queue can have this name
+                return False
+            raise
+
+    def find(self, queue: str) -> bool | None:
+        """Return whether a queue is predefined or exists in SQS, or `None` if access is denied."""
         if queue in self._predefined or self.predefined_url(queue):
             return True
         name = self._kombu_name(queue) if self.uses_envelope else queue_name(queue, self._prefix)
-        return self._find(name) is not None
+        return self._exists(name)
+
+    def has_queue(self, queue: str) -> bool:
+        """Return whether the queue may exist. If access is denied, the operation reports that."""
+        return self.find(queue) is not False
 
     def create_queue(self, queue: str) -> bool:
-        """Create a queue for a publish, unless the options or SQS forbid that."""
+        """Create a queue for a publish, unless the options forbid that."""
         if not self.uses_envelope or self._predefined:
             return False
-        try:
-            self._declare(QueueInfo(queue, {}))
-        except Rejected:
-            return False
+        self._declare(QueueInfo(queue, {}))
         return self.has_queue(queue)
 
     def has_unread_backlog(self, queue: str) -> bool:
         """Return whether Kombu maps the name to a different SQS queue, which has messages."""
         if self._predefined or self._kombu_name(queue) == queue_name(queue, self._prefix):
             return False
-        if (url := self._find(self._kombu_name(queue))) is None:
-            return False
         try:
-            read = self._client.get_queue_attributes
+            url, read = self._url(self._kombu_name(queue)), self._client.get_queue_attributes
             found = self._requests.call(read, QueueUrl=url, AttributeNames=[COUNT])
         except (QueueGone, Rejected):
             return False

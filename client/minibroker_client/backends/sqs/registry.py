@@ -15,10 +15,12 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from ..core.driver import RegistryUnavailable
-from .requests import RETRY_DELAYS, Forbidden, QueueGone, Rejected, Requests
+from .requests import DELETED_RECENTLY_CODES, RETRY_DELAYS, Forbidden, QueueGone, Rejected, Requests
 from .tag_queues import TagQueues
 
 RECORD = re.compile(r"([0-9]+\.[0-9]):")
+LIMIT_CODES = DELETED_RECENTLY_CODES | {"InvalidParameterValue"}
+"""The errors for a queue that cannot be created yet, or has too many tags."""
 RECORDS_PER_QUEUE = 40
 """Less than the limit of 50 tags, to leave room for clients that register at the same time."""
 REMOVAL_DELAY = 60
@@ -72,6 +74,8 @@ class TagRegistry:
             with self._lock:
                 yield
         except (QueueGone, Rejected) as error:
+            if type(error) is Rejected and error.code not in LIMIT_CODES:
+                raise  # for example an expired token, which must not end the renewals for good
             raise RegistryUnavailable(str(error)) from error
 
     def _read(self) -> list[dict[str, str]]:

@@ -118,6 +118,7 @@ class SQSDriver(LeasesByLevels):
         self._clients = clients = Clients(address, prefix)
         self.client, self._requests = clients.main, clients.requests
         self.peers = KombuQueues(self._requests, self.client, address, self.declare)
+        self.find_queue = self.peers.find
         self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
         self.registry: ClientRegistry = TagRegistry(self._requests, self.client, prefix)
         if not self.creates:
@@ -145,6 +146,16 @@ class SQSDriver(LeasesByLevels):
             f"queue {name!r} does not exist in SQS (option 'region': {region}), or the "
             "credentials lack sqs:GetQueueUrl for it"
         )
+
+    def may_hide_queues(self) -> bool:
+        """Return whether a queue that seems to be missing may only be forbidden.
+
+        GetQueueUrl does not distinguish the two, not even for the topology queue. Creating that
+        queue does, and raises `Forbidden`.
+        """
+        if isinstance(self.topology, TopologyTags):
+            self.topology.create_queues(1)
+        return not self.creates
 
     # -- Queues
 

@@ -104,12 +104,17 @@ class TopologyTags:
             index = 0
             while self._tags[index] and len(self._tags[index]) + len(parts) > MAX_TAGS_PER_QUEUE:
                 index += 1
-            while len(self._created_at) <= index:
-                self._queues.create(len(self._created_at))
-                self._created_at.append(self._queues.created_at(len(self._created_at)))
+            self.create_queues(index + 1)
             self._write(index, parts)
             self._own_changes += 1
             return value
+
+    def create_queues(self, count: int) -> None:
+        """Create the first `count` topology queues, unless they are known to exist."""
+        with self._lock:
+            for index in range(len(self._created_at), count):
+                self._queues.create(index)
+                self._created_at.append(self._queues.created_at(index))
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys."""

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection, Queue, Worker
-from minibroker_client.backends.core.driver import Outgoing, QueueForbidden
+from minibroker_client.backends.core.driver import DriverError, Outgoing, QueueForbidden
 from minibroker_client.exceptions import AccessRefused, ConnectionForced
 
 from ....support.waiting import wait_until
-from .conftest import bodies_of, message, put
+from .conftest import bodies_of, message, put, raiser
 
 if TYPE_CHECKING:
     from .conftest import Sandbox
@@ -92,13 +92,35 @@ def test_a_worker_runs_a_redelivery_without_rights_to_its_crash_queue(
     assert "max_crashes has no effect" in caplog.text
 
 
+@pytest.mark.parametrize("declare", [[Queue("q")], []], ids=["declared", "undeclared"])
 @pytest.mark.parametrize("rights", [CONSUMER, {"other": ["Send"]}], ids=["right", "queue"])
 def test_a_forbidden_publish_names_the_queue_and_the_right(
-    sandbox: Sandbox, rights: dict[str, list[str]]
+    sandbox: Sandbox, rights: dict[str, list[str]], declare: list[Queue]
 ) -> None:
     connection = connect(sandbox, rights)
     with pytest.raises(ConnectionForced, match=f"Send right for the queue '{sandbox.name('q')}'"):
-        connection.Producer().publish(1, routing_key="q", declare=[Queue("q")])
+        connection.Producer().publish(1, routing_key="q", declare=declare)
+
+
+@pytest.mark.parametrize(("state", "cause"), [("wrong", "Signature"), ("expired", "ExpiredToken")])
+def test_a_rejected_token_does_not_mean_that_a_queue_is_missing(
+    sandbox: Sandbox, state: str, cause: str
+) -> None:
+    connection = connect(sandbox, PUBLISHER, confirm_publish=True)
+    sandbox.server.set_credentials(str(connection.userid), state)
+    with pytest.raises(ConnectionForced, match=cause):
+        connection.Producer().publish(1, routing_key="q")
+
+
+def test_an_exceeded_quota_does_not_mean_that_a_queue_is_missing(sandbox: Sandbox) -> None:
+    driver = sandbox.driver(create=False)
+    sender = driver.namespace.sender("q")
+    errors = sender.azure.errors
+    sender._make = raiser(errors.MessagingEntityDisabledError(message="disabled"))
+    assert driver.find_queue("q") is True
+    sender._make = raiser(errors.ServiceBusQuotaExceededError(message="too many connections"))
+    with pytest.raises(DriverError, match="too many connections"):
+        driver.find_queue("q")
 
 
 @pytest.mark.parametrize(("method", "error"), [("get", ConnectionForced), ("purge", AccessRefused)])

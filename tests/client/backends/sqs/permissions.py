@@ -40,6 +40,9 @@ class Key:
         self.url = f"sqs://{self._name}:secret@{server.host}:{server.port}/"
         server.set_policy(self._name, policy)
 
+    def set_state(self, state):
+        self._server.set_credentials(self._name, state)
+
     @property
     def billed(self):
         return self._server.usage(self._name)["billed"]

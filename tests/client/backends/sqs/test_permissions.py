@@ -10,7 +10,13 @@ from minibroker_client import Connection, Worker
 from minibroker_client.backends.core.driver import QueueForbidden
 from minibroker_client.backends.sqs import polls, receiver
 from minibroker_client.backends.sqs.messages import queue_name
-from minibroker_client.exceptions import AccessRefused, MessageNacked, NotFound
+from minibroker_client.exceptions import (
+    AccessRefused,
+    ConnectionForced,
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+)
 
 from ....support.waiting import TIMEOUT, wait_until
 from ..conformance import consume, declared, drain_until
@@ -130,6 +136,65 @@ def test_a_nacked_publish_names_the_missing_queue(url, options):
         pytest.raises(MessageNacked, match=f"'{options['prefix']}-q' does not exist"),
     ):
         publish(connection)
+
+
+@pytest.mark.parametrize("more", [{}, {"envelope": "kombu"}], ids=["native", "kombu"])
+@pytest.mark.parametrize(
+    ("state", "without", "cause"),
+    [
+        ("expired", None, "ExpiredToken"),
+        ("unknown", None, "InvalidClientTokenId"),
+        ("valid", "sqs:SendMessage", "sqs:SendMessage"),
+        ("valid", "sqs:GetQueueUrl", "sqs:GetQueueUrl"),
+    ],
+)
+def test_a_rejected_publish_to_an_undeclared_queue_is_not_confirmed(
+    driver, options, more, state, without, cause
+):
+    key = key_for(driver, "Publisher", without)
+    key.set_state(state)
+    options |= {"confirm_publish": True, **more}
+    with (
+        pytest.raises((ConnectionForced, MessageNacked), match=cause),
+        Connection(key.url, transport_options=options) as connection,
+    ):
+        connection.Producer().publish("x", routing_key="q")
+
+
+def test_a_publisher_that_may_not_read_the_declarations_drops_no_message(driver, address):
+    url = key_for(driver, "Publisher").url
+    with (
+        pytest.raises(ConnectionForced, match="set create=False"),
+        Connection(url, transport_options=address.options) as connection,
+    ):
+        connection.Producer().publish("x", routing_key="q")
+
+
+@pytest.mark.parametrize("create", [False, True])
+def test_a_missing_queue_still_makes_a_message_unroutable(url, options, create):
+    options |= {"confirm_publish": True, "create": create}
+    with Connection(url, transport_options=options) as connection:
+        if create:
+            connection.Producer().publish("x", routing_key="q")
+        with pytest.raises(MessageReturned):
+            connection.Producer().publish("x", routing_key="q", mandatory=True)
+
+
+@pytest.mark.parametrize(
+    ("code", "found"),
+    [("QueueDoesNotExist", False), ("InvalidParameterValue", False), ("AccessDenied", None)],
+)
+def test_only_a_missing_queue_or_an_invalid_name_rules_a_queue_out(open_driver, code, found):
+    driver = open_driver(create=False)
+    fail(driver.client, "get_queue_url", code)
+    assert (driver.find_queue("q"), driver.peers.has_queue("q")) == (found, found is None)
+
+
+def test_a_publish_fails_if_it_may_not_create_its_kombu_queue(open_driver):
+    driver = open_driver(envelope="kombu")
+    fail(driver.client, "create_queue", "AccessDenied")
+    with pytest.raises(QueueForbidden):
+        driver.peers.create_queue("q")
 
 
 @pytest.mark.sample(1)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client.backends.core.driver import RegistryUnavailable
+from minibroker_client.backends.core.driver import DriverError, RegistryUnavailable
 from minibroker_client.backends.sqs import registry, tag_queues
 
 from .conftest import fail, requests
@@ -60,6 +60,17 @@ def test_missing_permissions_make_the_registry_unavailable(driver, method):
     fail(driver.client, method, "AccessDenied")
     with pytest.raises(RegistryUnavailable):
         driver.registry.register(ONE, "", 300)
+
+
+@pytest.mark.parametrize(
+    ("code", "is_lasting"),
+    [("ExpiredToken", False), ("RequestExpired", False), ("QueueDeletedRecently", True)],
+)
+def test_rejected_credentials_do_not_make_the_registry_unavailable(driver, code, is_lasting):
+    fail(driver.client, "create_queue", code)
+    with pytest.raises(DriverError) as raised:
+        driver.registry.register(ONE, "", 300)
+    assert isinstance(raised.value, RegistryUnavailable) == is_lasting
 
 
 def test_a_record_that_reads_do_not_show_is_not_relied_on(driver, monkeypatch):
