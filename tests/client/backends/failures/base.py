@@ -40,7 +40,7 @@ class FaultyServer:
     causes: dict[str, str]
     """A pattern for the error's text, for each of `FAILURES` and for "oversized"."""
     impossible: dict[str, str] = {}  # noqa: RUF012 -- never changed
-    """The failures that this backend cannot have, each with the reason."""
+    """The failures that this backend cannot have, or "draining", each with the reason."""
     oversized: int
     """A body size, in bytes, that exceeds the server's limit."""
     resolver: Resolver

@@ -6,11 +6,17 @@ import pytest
 
 from ..namespaces import KINDS
 from .base import Resolver
+from .mongodb import FaultyMongoDB
 from .redis import FaultyRedis, FaultyValkey
+from .servicebus import FaultyServiceBus
+from .sqs import FaultySQS
 
 SERVERS = {
     "redis": FaultyRedis,
     "valkey": FaultyValkey,
+    "moto": FaultySQS,
+    "mongodb": FaultyMongoDB,
+    "azureservicebus": FaultyServiceBus,
 }
 
 

@@ -138,6 +138,8 @@ def test_a_failed_dns_lookup_is_retried(server, options, queue):
 
 @pytest.mark.parametrize("consume", [drain, drain_with_worker])
 def test_a_new_consumer_drains_a_full_server(server, options, queue, consume):
+    if reason := server.impossible.get("draining"):
+        pytest.skip(reason)
     with connect(server, options) as connection:
         publish(connection, queue, "1", "2", "3")
     with server.failing("full"):
