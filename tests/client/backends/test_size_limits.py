@@ -3,10 +3,12 @@
 import pytest
 
 from minibroker_client import Connection
+from minibroker_client.backends.core.driver import TooLarge
 from minibroker_client.exceptions import MessageNacked, PreconditionFailed
 
 from ...support.servers.shared import shared_server
-from .namespaces import KINDS, address_of, url_of
+from .drivers import declare, outgoing
+from .namespaces import KINDS, address_of, clients_in_namespace, url_of
 
 KIB, MIB = 1024, 1024 * 1024
 TEXT, BINARY = b"x", b"\xff"
@@ -40,3 +42,19 @@ def test_the_documented_limit_holds(kind, envelope, byte, limit, reserve):
         with pytest.raises((MessageNacked, PreconditionFailed)):
             queue.put(byte * (limit + 1))
         assert connection.connected
+
+
+@pytest.mark.parametrize(
+    ("kind", "size"),
+    [
+        row
+        for row in [("moto", MIB), ("mongodb", 16 * MIB), ("azureservicebus", MIB)]
+        if row[0] in KINDS
+    ],
+)
+def test_a_driver_reports_only_the_oversized_message_as_too_large(kind, size, tmp_path):
+    with clients_in_namespace(kind, tmp_path) as connect:
+        driver = connect().connection.remote.driver
+        declare(driver)
+        refused = driver.put([outgoing(body) for body in (b"1", TEXT * size, b"3")]).refused
+    assert [(type(each), each.place) for each in refused] == [(TooLarge, 1)]

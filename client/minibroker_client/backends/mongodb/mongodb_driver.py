@@ -31,6 +31,7 @@ from ..core.driver import (
     Put,
     QueueInfo,
     Refused,
+    TooLarge,
     TopologyStore,
 )
 from ..core.shared import group_by, import_optional, lease_option
@@ -240,7 +241,7 @@ class MongoDriver:
                 and len(import_optional("bson", "mongodb").encode(each)) > MAX_DOCUMENT_SIZE
             ):
                 reason = "the message with its headers exceeds MongoDB's document limit of 16 MiB"
-                answer.refused.append(Refused(index, reason))
+                answer.refused.append(TooLarge(index, reason))
             else:
                 documents[index] = each
                 # Declarations by Kombu programs are not visible here.

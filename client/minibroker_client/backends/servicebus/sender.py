@@ -8,7 +8,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-from ..core.driver import DriverError, Refused
+from ..core.driver import DriverError, Refused, TooLarge
 from . import links
 from .links import Link
 
@@ -45,6 +45,8 @@ class Sender(Link):
                 error = self._send(payload)
                 if error is not None and _condition(error) == NOT_ALLOWED:
                     refused += self._send_with_keys(messages, indexes)
+                elif error is not None and len(indexes) == 1 and self._is_too_large(error):
+                    refused.append(TooLarge(indexes[0], str(error)))
                 elif error is not None:
                     refused += [self._refusal(index, error) for index in indexes]
         return refused
@@ -97,7 +99,7 @@ class Sender(Link):
         except DriverError as error:
             if (
                 self._is_full(error)
-                or isinstance(error.__cause__, self.azure.errors.MessageSizeExceededError)
+                or self._is_too_large(error)
                 or _condition(error) in INVALID_MESSAGE_CONDITIONS
             ):
                 return error
@@ -109,6 +111,9 @@ class Sender(Link):
 
     def _refusal(self, index: int, error: DriverError) -> Refused:
         return Refused(index, str(error), self._is_full(error))
+
+    def _is_too_large(self, error: DriverError) -> bool:
+        return isinstance(error.__cause__, self.azure.errors.MessageSizeExceededError)
 
     def _is_full(self, error: DriverError) -> bool:
         errors = self.azure.errors

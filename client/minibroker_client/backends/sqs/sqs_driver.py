@@ -23,6 +23,7 @@ from ..core.driver import (
     QueueInfo,
     QueueMissing,
     Refused,
+    TooLarge,
     TopologyStore,
 )
 from ..core.missing_queues import MissingQueues
@@ -268,7 +269,7 @@ class SQSDriver(LeasesByLevels):
                         "the encoded message with its attributes exceeds the SQS limit of "
                         f"{MAX_BATCH_BYTES} bytes"
                     )
-                    refused.append(Refused(index, reason))
+                    refused.append(TooLarge(index, reason))
                 else:
                     entries.append(entry)
             for chunk in split_into_batches(entries):
