@@ -210,7 +210,6 @@ def test_foreign_or_invalid_retry_count_is_ignored(broker, serve, queue, count):
     assert dead_letter(broker).headers["x-attempts"] == 2
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     ("handler", "retries", "target"),
     [(fail, 1, "jobs.retry.1s"), (fail, 0, "jobs.dead"), (str, 0, "replies")],
