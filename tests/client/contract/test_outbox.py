@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 import sys
 from contextlib import closing, nullcontext
 
 import pytest
 
+from minibroker.storage.segments.filesystem import DiskFile
 from minibroker_client.exceptions import (
     BufferFull,
     InternalError,
@@ -99,6 +101,29 @@ def test_a_full_buffer_raises_and_does_not_store_the_message(start, endpoint, li
     program.publish(b"3")
     program.flush()
     assert endpoint.take_all("q") == numbered(4)
+
+
+@ONE_TRANSPORT
+@pytest.mark.parametrize("operation", ["write", "sync"])
+def test_publish_raises_if_its_write_fails_and_the_other_messages_survive(
+    start, endpoint, monkeypatch, operation
+):
+    def fail_once(*_):
+        patch.undo()
+        raise OSError(errno.EIO, "Input/output error")
+
+    endpoint.go_down()
+    program = start({"fsync": "always"})
+    program.publish(b"before")
+    with monkeypatch.context() as patch:
+        patch.setattr(DiskFile, operation, fail_once)
+        with pytest.raises(BufferFull, match="cannot be written"):
+            program.publish(b"failed")
+    program.publish(b"after")
+    program.close()
+    endpoint.come_up()
+    assert start().flush() == 0
+    assert endpoint.take_all("q") == [b"before", b"after"]
 
 
 @pytest.mark.needs(lease=False)
