@@ -12,6 +12,7 @@ from minibroker.broker.contents.jobs.delayed import DelayedJobPage, Mark
 from minibroker.broker.contents.jobs.listing import list_jobs
 from minibroker.common.job_requests import STATES, JobRequest
 from minibroker.model import dead_letter
+from minibroker.model.exchanges.schedule import hash_id
 from minibroker.model.jobs import JobQueue
 from minibroker.wire.properties import Properties
 from minibroker_client import Queue, RpcClient
@@ -106,6 +107,40 @@ def test_copy_that_a_consumer_requeues_during_the_search_is_not_missed(broker, c
         if result is None:
             break
         assert result == (2, False)
+
+
+def test_job_that_is_delivered_during_the_search_is_reported_as_running(broker, channel):
+    channel.declare_queue("jobs")
+    declare_retry_queue(channel)  # it is searched before the work queue
+    outcomes, fetched = set(), []
+    for after in count(1):
+        put(channel, "jobs", "a")
+        steps = cancel_job(broker.vhosts["/"], "jobs", "a")
+        result = interrupted(steps, after, lambda: fetched.append(channel.get("jobs")))
+        if result is None:
+            break
+        outcomes.add((fetched[-1] is not None, result))
+        if fetched[-1]:
+            channel.ack(fetched[-1].entry.tag)
+    assert outcomes == {(True, (0, True)), (False, (1, False))}
+
+
+def test_jobs_whose_ids_have_the_same_hash_are_cancelled_separately(tmp_path):
+    names = "plumless", "buckeroo"
+    assert hash_id(names[0]) == hash_id(names[1])
+    with Broker(data=tmp_path, fsync="never") as broker, RpcClient(broker) as rpc:
+        rpc.send("jobs", 0, delay=DAY, message_id="first")
+        channel = broker.connect().channel()
+        for name in names * 700:
+            paged = Properties(delivery_mode=2, message_id=name, headers={"x-delay": DAY * 1000})
+            channel.publish("jobs.delay.timer", "timer.due", b"", paged)
+        broker.sync()
+        assert broker.vhosts["/"].exchanges["jobs.delay.timer"].schedule.pages
+        assert rpc.cancel("jobs", "plumless")
+        assert rpc.job_counts("jobs")["delayed"] == 701
+        assert not rpc.cancel("jobs", "plumless")
+        assert rpc.cancel("jobs", "buckeroo")
+        assert states(rpc) == {"first": "delayed"}
 
 
 def test_job_that_moves_during_the_listing_is_listed_once(broker, rpc):
