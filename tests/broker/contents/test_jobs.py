@@ -143,6 +143,13 @@ def test_jobs_whose_ids_have_the_same_hash_are_cancelled_separately(tmp_path):
         assert states(rpc) == {"first": "delayed"}
 
 
+def test_jobs_in_a_timer_that_share_an_id_are_all_listed(tmp_path):
+    with Broker(data=tmp_path, fsync="never") as broker, RpcClient(broker) as rpc:
+        for _ in range(3):
+            rpc.send("jobs", 0, delay=DAY, message_id="a")
+        assert [job.message_id for job in rpc.jobs("jobs")] == ["a"] * 3
+
+
 def test_job_that_moves_during_the_listing_is_listed_once(broker, rpc):
     vhost = broker.vhosts["/"]
     for after in count():

@@ -152,6 +152,9 @@ class DelayedJobPage:
         return described[::-1]
 
     def _has_left(self, position: Position) -> bool:
+        timer = self._vhost.exchanges.get(position.holder)
+        if isinstance(timer, DelayedExchange):  # an empty queue has the same name
+            return timer.schedule.get(position.number) is None
         queue = self._vhost.queues.get(position.holder)
         return queue is not None and find(queue, position.number) is None
 
