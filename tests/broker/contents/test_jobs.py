@@ -77,7 +77,7 @@ def interrupted(steps, after, action):
         return end.value
 
 
-@pytest.mark.parametrize("seconds", [1, 3])
+@pytest.mark.parametrize("seconds", [1, 2, 3])
 def test_job_that_moves_during_the_search_is_cancelled(broker, rpc, seconds):
     vhost = broker.vhosts["/"]
     for after in count():
@@ -196,10 +196,33 @@ def test_due_job_that_cannot_enter_its_queue_is_listed_and_cancelled(
     broker._check()
 
 
-def test_unrelated_queue_with_the_name_of_a_stage_is_left_alone(broker, channel):
-    for name in ("jobs.delay.2s", "jobs.retry.2s"):
-        channel.declare_queue(name)
-        channel.publish("", name, b"", Properties(message_id="a"))
+def test_retry_that_waits_for_disk_space_is_cancelled_for_good(tmp_path, monkeypatch):
+    with Broker(data=tmp_path, fsync="never", clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("jobs", durable=True)
+        retries = declare_retry_queue(channel)
+        for name in "ab":
+            put(channel, retries, name, RETRY)
+        with monkeypatch.context() as patch:
+            patch.setattr(dead_letter, "has_space_to_copy", lambda *_: False)
+            broker.clock.advance(1)
+            assert interrupted(cancel_job(broker.vhosts["/"], "jobs", "a"), 0, list) == (1, False)
+    with Broker(data=tmp_path, clock=ManualClock()) as broker, RpcClient(broker) as rpc:
+        assert list(states(rpc)) == ["b"]
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments"),
+    [
+        ("jobs.delay.2s", {}),
+        ("jobs.retry.2s", {}),
+        ("jobs.delay.timer", {}),
+        ("jobs.delay.own", {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}),
+    ],
+)
+def test_unrelated_queue_with_the_name_of_a_stage_is_left_alone(broker, channel, name, arguments):
+    channel.declare_queue(name, arguments=arguments)
+    channel.publish("", name, b"", Properties(message_id="a"))
     assert ids(broker.contents.delayed_jobs("jobs")) == []
     assert not broker.contents.cancel_job("jobs", "a")
 

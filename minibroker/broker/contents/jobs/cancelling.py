@@ -55,7 +55,10 @@ class _Search(QueueListener):
         with ExitStack() as stack:
             for queue in queues:
                 stack.enter_context(self._watching(queue))
-            for batch in batches(list(self._vhost.unacked_entries()), 200):
+            # An expired entry that waits for disk space is unacked, but no consumer has it.
+            due = {each for each, _ in self._vhost.dead_letters.postponed if each.queue is not work}
+            unacked = [each for each in self._vhost.unacked_entries() if each not in due]
+            for batch in batches(unacked, 200):
                 self.may_run |= any(self._matches(each) for each in batch if each.queue in queues)
                 yield
             for holder in holders:
