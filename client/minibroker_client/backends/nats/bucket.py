@@ -50,6 +50,13 @@ WATCHER_TIMEOUT = 2.0
 A watcher is not replicated, and can be on any server of a cluster. nats-py needs longer than
 `REQUEST_TIMEOUT` to detect the loss of that server.
 """
+WATCHER_RETENTION = 5.0
+"""Seconds for which the server keeps the watcher of a client that has died.
+
+Each watcher is a consumer, and counts toward the bucket's `max_consumers`.
+"""
+CLOSE_TIMEOUT = 1.0
+"""Seconds to wait for the deletion of the watcher, whose server may be unreachable."""
 WRONG_REVISION_ERRORS = frozenset({10071, 10164})
 """The error codes for a write whose key does not have the expected revision."""
 UNAVAILABLE_ERRORS = frozenset({0, 10008})
@@ -85,16 +92,16 @@ class Bucket:
         self._updated = asyncio.Event()
         self._loaded = asyncio.Event()
         """Set once the watcher has received all entries that existed at the start."""
-        self._task: asyncio.Task[None] | None = None
         self._watcher: Any = None
+        """The subscription to the bucket's updates."""
         self._watcher_active_at = 0.0
         """The time of the watcher's start or last update, on the event loop's clock."""
         self.changes = 0
         """A counter that is incremented on each change."""
         self.supports_ttl = False
         """Whether the server can delete a key after a time. This requires NATS 2.11."""
-        self.on_temporary_key: Callable[[Any], None] = lambda _: None
-        """Called with the watcher's entry for each update of a temporary key."""
+        self.on_temporary_key: Callable[[str, Any], None] = lambda _key, _update: None
+        """Called with the key and the nats-py message for each update of a temporary key."""
         self._created = ""
         self._first_revision = 0
         """The oldest revision in the bucket at the last check."""
@@ -140,16 +147,30 @@ class Bucket:
     async def _watch(self) -> None:
         """Start a watcher, which first receives each key's last revision, and stop the old one."""
         self._watcher_active_at = math.inf  # concurrent callers must not start another watcher
+        # Not the library's `watchall`, which does not reveal the consumer that `close` deletes.
+        subscribe = self._wire.client.jetstream(prefix=self._wire.api_prefix).subscribe(
+            f"$KV.{self._bucket}.>",
+            stream=f"KV_{self._bucket}",
+            cb=self._on_update,
+            ordered_consumer=True,
+            deliver_policy="last_per_subject",
+            inactive_threshold=WATCHER_RETENTION,
+        )
         try:
-            watcher = await self._wire.guarded(self._store.watchall())
+            watcher = await self._wire.guarded(subscribe)
         finally:
             self._watcher_active_at = asyncio.get_running_loop().time()
         previous, self._watcher = self._watcher, watcher
-        if self._task is not None:
-            self._task.cancel()
-        self._task = asyncio.ensure_future(self._apply_updates(watcher))
         if previous is not None:
-            await self._wire.guarded(previous.stop())
+            await self._wire.guarded(previous.unsubscribe())
+
+    async def close(self) -> None:
+        """Delete the watcher's consumer. If that fails, the server deletes it later."""
+        if self._watcher is not None and self._wire.lost is None:
+            with suppress(DriverError, *self._wire.errors):
+                async with asyncio.timeout(CLOSE_TIMEOUT):
+                    name = (await self._watcher.consumer_info()).name
+                    await self._wire.api(f"CONSUMER.DELETE.KV_{self._bucket}.{name}")
 
     async def _info(self) -> Any:
         info = await self._wire.api_or_none(f"STREAM.INFO.KV_{self._bucket}")
@@ -168,9 +189,8 @@ class Bucket:
     async def _wait_until_loaded(self) -> None:
         """Wait until the watcher has received the initial entries.
 
-        The library's end marker (`None`) is not used, because it can arrive while entries are still
-        in transit. The bucket's state is checked every second, because the only entries may be
-        delete markers that expire.
+        The bucket's state is checked every second, because the only entries may be delete markers
+        that expire.
         """
         while True:
             with suppress(TimeoutError):
@@ -179,19 +199,17 @@ class Bucket:
             if self._loaded.is_set() or not (await self._info())["state"]["messages"]:
                 return
 
-    async def _apply_updates(self, watcher: Any) -> None:
-        while True:  # not `async for`, which stops at the first None in nats-py 2.13
-            if (entry := await watcher.updates(None)) is None:
-                continue
-            self._watcher_active_at = asyncio.get_running_loop().time()
-            if "." in entry.key:
-                self.on_temporary_key(entry)
-            else:
-                self._apply(entry.key, entry.revision, None if entry.operation else entry.value)
-            if not entry.delta or entry.revision >= self._last_revision:
-                self._loaded.set()
-            self._last_revision = max(self._last_revision, entry.revision)
-            self._updated.set()
+    async def _on_update(self, update: Any) -> None:
+        self._watcher_active_at = asyncio.get_running_loop().time()
+        key, revision = update.subject.split(".", 2)[2], update.metadata.sequence.stream
+        if "." in key:
+            self.on_temporary_key(key, update)
+        else:
+            self._apply(key, revision, update.data or None)  # a delete marker has no data
+        if not update.metadata.num_pending or revision >= self._last_revision:
+            self._loaded.set()
+        self._last_revision = max(self._last_revision, revision)
+        self._updated.set()
 
     def _apply(self, bucket_key: str, revision: int, value: bytes | None) -> None:
         if self._revisions.get(bucket_key, 0) >= revision:

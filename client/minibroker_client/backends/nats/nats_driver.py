@@ -247,6 +247,7 @@ class NatsDriver:
 
     async def _close(self) -> None:
         await self._puller.close()
+        await self.topology.close()
         await self._wire.close()
 
     def close(self) -> None:

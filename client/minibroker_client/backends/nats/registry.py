@@ -69,12 +69,12 @@ class Registry:
         now = datetime.fromisoformat(info["ts"]).timestamp()
         return {client: each.value for client, each in self._records.items() if each.expires > now}
 
-    def _apply(self, entry: Any) -> None:
-        if not entry.key.startswith(KEY_PREFIX):
+    def _apply(self, key: str, update: Any) -> None:
+        if not key.startswith(KEY_PREFIX):
             return
-        client, written = entry.key.removeprefix(KEY_PREFIX), entry.created.timestamp()
+        client, written = key.removeprefix(KEY_PREFIX), update.metadata.timestamp.timestamp()
         self._records.pop(client, None)
-        found = RECORD.fullmatch((entry.value or b"").decode(errors="replace"))
+        found = RECORD.fullmatch(update.data.decode(errors="replace"))
         if found and (seconds := float(found[1])):
             self._records[client] = Record(found[2], written + seconds)
         # The watcher is not notified when the server deletes a record.

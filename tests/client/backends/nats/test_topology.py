@@ -3,8 +3,6 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from minibroker_client.backends.nats.streams import bucket_name
 
 if TYPE_CHECKING:
@@ -24,27 +22,11 @@ def test_a_new_connection_loads_existing_entries(open_driver: OpenDriver) -> Non
     assert open_driver().topology.load() == {long: "x" * 100_000}
 
 
-def test_a_new_connection_waits_for_entries_that_follow_the_end_marker(
-    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """nats-py can yield its end marker before the first entry."""
-    watcher = pytest.importorskip("nats.js.kv").KeyValue.KeyWatcher
-    updates, notified = watcher.updates, set()
-
-    async def overtaken(self: Any, seconds: float | None) -> Any:
-        if self not in notified:
-            notified.add(self)
-            return None
-        for _ in range(50):
-            await self._sub._conn.flush()
-        while (entry := await updates(self, seconds)) is None:
-            pass
-        return entry
-
-    first = open_driver().topology
-    topology = {key: first.add(key, "v") for key in "abc"}
-    monkeypatch.setattr(watcher, "updates", overtaken)
-    assert open_driver().topology.load() == topology
+def test_a_closed_connection_leaves_no_consumer(open_driver: OpenDriver, plain_client) -> None:
+    driver = open_driver()
+    open_driver().close()
+    stream = f"KV_{bucket_name(driver.prefix)}"
+    assert len(plain_client.call(plain_client.stream.consumers_info(stream))) == 1
 
 
 def test_the_version_changes_only_when_another_client_changes_entries(
