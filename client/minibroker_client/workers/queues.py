@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -84,7 +85,9 @@ class HandlerQueues:
         await declare_work_queue(session.pool, self.handler.queue, self.handler.definition)
         await self._inspect_work_queue(session)
         if not self._is_temporary:  # each start of a `Broadcast` handler would leave queues behind
-            await self.declare_failure_queues(session)
+            await session.dialect.declare_if_room(
+                self.dead_letters, partial(self.declare_failure_queues, session)
+            )
         for delay in sorted(filter(None, set(self.handler.delays))):
             await session.dialect.drain_delay_queue(*self._plain_delay_queue(delay))
         return self.handler.queue

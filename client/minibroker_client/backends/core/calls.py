@@ -8,11 +8,11 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, TypeVar
 
-from minibroker.errors import AccessRefused, AMQPError, NotFound
+from minibroker.errors import AccessRefused, AMQPError, NotFound, PreconditionFailed
 from minibroker.model.connection import Connection
 from minibroker.model.locks import BrokerLock
 
-from .driver import Driver, DriverError, QueueForbidden, QueueMissing
+from .driver import BackendFull, Driver, DriverError, QueueForbidden, QueueMissing
 
 T = TypeVar("T")
 logger = logging.getLogger("minibroker_client.remote.remote_connection")
@@ -72,7 +72,7 @@ class DriverCalls:
             self.leave(thread)
 
     def call_for_queue(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a driver method, but raise only a channel error for a missing or forbidden queue."""
+        """Call a driver method, but raise only a channel error if the backend rejects the queue."""
         result: T = self.call(_with_channel_errors, function, arguments)
         return result
 
@@ -102,3 +102,5 @@ def _with_channel_errors(function: Callable[..., T], arguments: tuple[Any, ...])
         raise NotFound(str(error)) from error
     except QueueForbidden as error:
         raise AccessRefused(str(error)) from error
+    except BackendFull as error:
+        raise PreconditionFailed(str(error)) from error

@@ -27,6 +27,10 @@ class DriverError(Exception):
     """
 
 
+class BackendFull(DriverError):
+    """The backend has no space for a topology entry or a registry record at the moment."""
+
+
 class RegistryUnavailable(DriverError):
     """The credentials or the account's limits do not allow the use of the `ClientRegistry`."""
 

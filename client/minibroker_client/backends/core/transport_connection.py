@@ -14,7 +14,7 @@ from .channel import RemoteChannel
 from .connection import RemoteConnection
 from .deadlines import TimedCalls, TimedReader
 from .missing_queues import MissingQueues
-from .topology import DRAINING, marker_key
+from .topology import DRAINING, entity_key, marker_key
 
 
 class RemoteTransportConnection(ModelConnection):
@@ -71,6 +71,10 @@ class RemoteTransportConnection(ModelConnection):
                 return bool(find and remote.topology.is_local and remote.calls.call(find, queue))
         except MiniBrokerError as error:
             raise self.handle_error(error, "queue.declare") from error
+
+    def mark_optional(self, queue: str) -> None:
+        """Keep the connection open if the backend is too full for a queue's declaration."""
+        self.remote.vhost.optional_keys.add(entity_key("q", queue))
 
     def mark_draining(self, queue: str) -> None:
         """Record that only earlier releases publish to a delay queue; see `expiry`."""

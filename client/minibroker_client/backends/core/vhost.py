@@ -114,6 +114,8 @@ class RemoteVHost(VHost):
         """The queues that `QueueLifetime` deletes when they are unused."""
         self.retired: set[str] = set()
         """The backend queues that have the marker `RETIRED`."""
+        self.optional_keys: set[str] = set()
+        """The topology keys for which a full backend causes only a channel error."""
         self.local_only = True
         """Whether changes are applied only locally, for example because they came from
         the backend.
@@ -228,7 +230,8 @@ class RemoteVHost(VHost):
 
     def store_entry(self, key: str, value: str) -> str:
         """Add a topology entry, and return the stored value, which may be another client's."""
-        stored = self.calls.call(self.topology.store.add, key, value)
+        call = self.calls.call_for_queue if key in self.optional_keys else self.calls.call
+        stored = call(self.topology.store.add, key, value)
         if key not in self.topology_entries:
             self._index_key(key)
             self.topology.record_own_change()

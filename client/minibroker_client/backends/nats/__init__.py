@@ -1,9 +1,9 @@
 """The `nats://` transport, for NATS with JetStream. Tested with version 2.15.
 
 A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`, `leases`,
-`expiry`). The topology and the client registry are stored in a key-value bucket (`bucket`,
-`registry`). `replicas` checks their replication, `connection` pipelines requests, `credentials`
-reads the login settings, and `messages` defines the message format.
+`expiry`, `overdue`). The topology and the client registry are stored in a key-value bucket
+(`bucket`, `registry`). `replicas` checks their replication, `connection` pipelines requests,
+`credentials` reads the login settings, and `messages` defines the message format.
 """
 
 from __future__ import annotations

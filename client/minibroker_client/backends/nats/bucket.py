@@ -20,11 +20,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from ..core.driver import DriverError
+from ..core.driver import BackendFull, DriverError
 from ..core.shared import import_optional
 from .connection import (
     CONFIG_CONFLICT_ERRORS,
     NO_RESPONDERS,
+    NO_SPACE_ERRORS,
     REQUEST_TIMEOUT,
     APIError,
     NatsConnection,
@@ -66,7 +67,7 @@ TTL = "Nats-TTL"
 
 
 class TemporaryKeyError(DriverError):
-    """The user's permissions, a size limit or the server's version rule out temporary keys."""
+    """The user's permissions or the server's version rule out temporary keys."""
 
 
 class Bucket:
@@ -330,6 +331,7 @@ class Bucket:
 
         Raises:
             TemporaryKeyError: This client cannot store temporary keys.
+            BackendFull: The server, the account or the bucket is full.
         """
         if not self.supports_ttl:
             raise TemporaryKeyError(f"NATS: the bucket {self._bucket} does not allow message TTLs")
@@ -353,6 +355,8 @@ class Bucket:
         try:
             return int(parse_api_reply(answer, f"writing to the bucket {self._bucket}")["seq"])
         except APIError as error:
+            if error.err_code in NO_SPACE_ERRORS:
+                raise BackendFull(str(error)) from error
             if error.err_code not in WRONG_REVISION_ERRORS:
                 raise
             return None

@@ -36,6 +36,10 @@ PING_INTERVAL = 20
 NOT_FOUND = 404
 CONFIG_CONFLICT_ERRORS = frozenset({10058, 10148})
 """The error codes for a stream or consumer that already exists with different settings."""
+NO_SPACE_ERRORS = frozenset({10002, 10023, 10028, 10047, 10077})
+"""The error codes for a full account, server, memory store, disk or stream. Source: nats-server,
+server/errors.json.
+"""
 NO_RESPONDERS = "503"
 """The status of the reply to a request that has no subscriber."""
 DOMAIN = re.compile(r"[^\s.*>]*")

@@ -14,7 +14,7 @@ import base64
 import hashlib
 from typing import Any, NamedTuple
 
-from ..core.driver import Leased
+from ..core.driver import BackendFull, Leased
 from .bucket import Bucket, TemporaryKeyError
 from .connection import NatsConnection, PermissionDenied
 from .fetcher import Fetcher
@@ -23,8 +23,6 @@ from .streams import Stream, Streams
 
 CLAIM_TTL = 5
 """Seconds after which another client may sweep, if the client with the claim has not pulled."""
-REPLY_OVERHEAD = 1024
-"""An upper bound for the bytes that the API's reply adds to an encoded message."""
 
 
 class Head(NamedTuple):
@@ -52,24 +50,12 @@ class Sweeper:
         stream = self._streams.get(queue)
         if not await self._streams.ensure_consumer(stream):
             return None
-        if self._may_read and await self._replies_fit(stream):
+        if self._may_read and await self._streams.replies_fit(stream):
             try:
                 return await self._take_after_reading(queue, limit, now, taken)
             except PermissionDenied:
                 self._may_read = False
         return await self._take_until_unexpired(queue, limit, now, taken)
-
-    async def _replies_fit(self, stream: Stream) -> bool:
-        """Return whether any message of the stream can be read safely.
-
-        The API encodes a message in base64. A leaf node drops its connection to the hub, for all
-        its clients, if that reply exceeds `max_payload`. Only the stream's total size is known.
-        """
-        if not self._wire.jetstream_is_remote:
-            return True
-        info = await self._wire.api_or_none(f"STREAM.INFO.{stream.names.stream}")
-        stored = info["state"]["bytes"] if info else 0
-        return bool(stored * 4 // 3 + REPLY_OVERHEAD <= self._wire.client.max_payload)
 
     async def _take_after_reading(
         self, queue: str, limit: int, now: int, taken: list[Leased]
@@ -122,6 +108,8 @@ class Sweeper:
                 return await self._bucket.put_temporary(key, b"claimed", CLAIM_TTL, if_absent=True)
             except TemporaryKeyError:
                 self._may_claim = False
+            except BackendFull:
+                pass
         return True
 
     async def _take_until_unexpired(

@@ -20,6 +20,7 @@ PLAIN_HEADER_VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
 STORED_EXPIRY = re.compile(rb"\r\nexpires: *(\d+)\r\n")
 MESSAGE_ID = "Nats-Msg-Id"
+SCHEDULE = "Nats-Schedule"
 CONTENT_TYPE = "content-type"
 """The header name that other programs use. It is matched case-insensitively."""
 
@@ -71,6 +72,16 @@ def decode_message(queue: str, received: Any, deadline: float) -> Leased:
     expires, due = parse_uint(fields.get("expires")), parse_uint(fields.get("due"))
     message = message_from_fields(fields, received.data, queue)
     return Leased(queue, token, message, delivered - 1, expires, due, left)
+
+
+def stored_headers(header_block: bytes) -> dict[str, str]:
+    """Parse a stored schedule's headers, without those that would prevent publishing it again."""
+    fields = (line.partition(":") for line in header_block.decode(errors="replace").split("\r\n"))
+    return {
+        name: value.strip()
+        for name, colon, value in fields
+        if colon and (name.startswith(SCHEDULE) or not name.startswith("Nats-"))
+    }
 
 
 def stored_expiry(header_block: bytes) -> int | None:

@@ -27,6 +27,7 @@ from .credentials import login_arguments
 from .expiry import Sweeper
 from .fetcher import Fetcher
 from .leases import Leases
+from .overdue import OverdueSchedules
 from .pulls import Puller
 from .registry import Registry
 from .streams import MAX_STORED_BYTES, Streams, bucket_name
@@ -78,6 +79,7 @@ class NatsDriver:
         )
         self._fetcher = Fetcher(self._wire, self._streams, self._puller)
         self._leases = Leases(self._wire, self._streams, self.lease_seconds)
+        self._overdue = OverdueSchedules(self._wire, self._streams, self.lease_seconds)
         self.topology = Bucket(self._wire, bucket_name(self.prefix), self._call)
         self.registry = Registry(self.topology, self._call)
         self._sweeper = Sweeper(self._wire, self._streams, self._fetcher, self.topology)
@@ -191,10 +193,15 @@ class NatsDriver:
         end = loop.time() + wait
         await self.topology.verify()
         pulls: list[tuple[str, int]] = []
+        checks: list[str] = []
         for queue, limit in wanted:
-            if await self._streams.ensure_consumer(self._streams.get(queue)):
+            if await self._streams.ensure_consumer(stream := self._streams.get(queue)):
                 pulls.append((queue, limit))
-        failed = await self._take(pulls, wait, taken) if pulls else set()
+                if stream.supports_schedules and stream.next_schedule_check <= end - wait:
+                    checks.append(queue)
+        if checks:
+            await asyncio.gather(*(self._overdue.recover(queue, taken) for queue in checks))
+        failed = await self._take(pulls, wait, taken) if pulls and not taken else set()
         for queue in failed:
             self._streams.get(queue).exists = False
         if taken:

@@ -369,9 +369,9 @@ class Puller:
                 await self._wire.send(each.token.reply, NAK)
 
 
-def pull_subject(wire: NatsConnection, stream: str) -> str:
+def pull_subject(wire: NatsConnection, stream: str, consumer: str = CONSUMER) -> str:
     """Return the subject to which the pull requests for a queue's stream are sent."""
-    return f"{wire.api_prefix}.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
+    return f"{wire.api_prefix}.CONSUMER.MSG.NEXT.{stream}.{consumer}"
 
 
 def _should_keep_waiting(pulls: Sequence[Pull], taken: list[Leased], multi_queue: bool) -> bool:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from ..core.driver import RegistryUnavailable
+from ..core.driver import BackendFull, RegistryUnavailable
 from .bucket import Bucket, TemporaryKeyError
 
 KEY_PREFIX = "client."
@@ -50,7 +50,7 @@ class Registry:
         ttl = math.ceil(seconds) + RETENTION
         try:
             self._call(self._bucket.put_temporary(KEY_PREFIX + client, data, ttl))
-        except TemporaryKeyError as error:
+        except (TemporaryKeyError, BackendFull) as error:
             raise RegistryUnavailable(str(error)) from error
 
     def unregister(self, client: str) -> None:

@@ -25,6 +25,7 @@ from ..core.driver import MIB, Outgoing, Refused
 from ..core.shared import wall_clock
 from .connection import (
     NO_RESPONDERS,
+    NO_SPACE_ERRORS,
     APIError,
     NatsConnection,
     PermissionDenied,
@@ -34,7 +35,7 @@ from .connection import (
 )
 from .error_texts import NO_MESSAGES, pull_status
 from .limits import PullLimits, within
-from .messages import MESSAGE_ID, encode_headers, payload_size
+from .messages import MESSAGE_ID, SCHEDULE, encode_headers, payload_size
 from .pulls import CONSUMER, PullRequest, pull_subject
 from .replicas import Replicas
 
@@ -49,14 +50,12 @@ Older servers confirm a larger message and then cannot read it. Source: nats-ser
 """
 JETSTREAM_UNAVAILABLE = 10008
 """The error code of a server whose JetStream cluster is temporarily unavailable."""
-TEMPORARY_ERRORS = frozenset({10002, 10023, 10028, 10047, 10077})
-"""The error codes for a full account, server, memory store, disk or stream. Source: nats-server,
-server/errors.json.
-"""
 RETRY_DELAYS = (0.1, 0.25, 0.5, 1.0)
 """Seconds to wait before each retry while a stream elects a new leader."""
 ACK_WAIT_CACHE_SECONDS = 1.0
 """How long `ack_wait` is cached. Another client can recreate or change the consumer."""
+REPLY_OVERHEAD = 1024
+"""An upper bound for the bytes that the API's reply adds to an encoded message."""
 
 
 class StreamNames(NamedTuple):
@@ -141,6 +140,10 @@ class Stream:
     requeued: RequeuedCount = field(default_factory=RequeuedCount)
     expired_through: tuple[str, int] = ("", 0)
     """The consumer's creation time, and the sequence up to which all messages have expired."""
+    next_schedule_check: float = 0.0
+    """The time of the next check for overdue schedules, on the event loop's clock."""
+    due_times: dict[str, float] = field(default_factory=dict)
+    """The due time of each schedule at the last check, in milliseconds, by subject."""
 
 
 class Streams:
@@ -223,22 +226,27 @@ class Streams:
         stream.supports_schedules = bool(info["config"].get("allow_msg_schedules"))
         stream.max_age_ms = int(info["config"].get("max_age", 0)) // 1_000_000
         if await self.consumer_info(stream) is None:
-            await self._create_consumer(stream.names)
+            await self.create_consumer(stream.names.stream, CONSUMER, stream.names.subject)
         stream.exists = True
         return True
 
-    async def _create_consumer(self, names: StreamNames) -> None:
+    async def create_consumer(
+        self, stream: str, name: str, subject: str, is_temporary: bool = False
+    ) -> None:
+        """Create a consumer unless it exists. The server deletes an idle temporary one."""
         settings = {
-            "durable_name": CONSUMER,
+            "durable_name": name,
             "ack_policy": "explicit",
             "ack_wait": to_nanoseconds(self._lease_seconds),
             "max_deliver": -1,
             "max_ack_pending": -1,
             "max_waiting": 8192,
-            "filter_subject": names.subject,
+            "filter_subject": subject,
         }
-        request = {"stream_name": names.stream, "config": settings, "action": "create"}
-        await self._wire.create(f"CONSUMER.DURABLE.CREATE.{names.stream}.{CONSUMER}", request)
+        if is_temporary:
+            settings["inactive_threshold"] = settings["ack_wait"]
+        request = {"stream_name": stream, "config": settings, "action": "create"}
+        await self._wire.create(f"CONSUMER.DURABLE.CREATE.{stream}.{name}", request)
 
     async def consumer_info(self, stream: Stream) -> Any:
         """Return the state of a queue's consumer, or `None` if it does not exist."""
@@ -303,6 +311,18 @@ class Streams:
         [answer] = await self._wire.request_all([(subject, probe, None)])
         return not pull_status(answer).startswith(NO_MESSAGES)
 
+    async def replies_fit(self, stream: Stream) -> bool:
+        """Return whether any message of the stream can be read safely.
+
+        The API encodes a message in base64. A leaf node drops its connection to the hub, for all
+        its clients, if that reply exceeds `max_payload`. Only the stream's total size is known.
+        """
+        if not self._wire.jetstream_is_remote:
+            return True
+        info = await self._wire.api_or_none(f"STREAM.INFO.{stream.names.stream}")
+        stored = info["state"]["bytes"] if info else 0
+        return bool(stored * 4 // 3 + REPLY_OVERHEAD <= self._wire.client.max_payload)
+
     async def put(self, batch: Sequence[Outgoing]) -> list[Refused]:
         """Publish all messages, wait for JetStream's replies, and return the rejections."""
         requests: list[Request] = []
@@ -328,7 +348,7 @@ class Streams:
                 except APIError as error:
                     if error.err_code == JETSTREAM_UNAVAILABLE:
                         raise
-                    refused.append(Refused(index, str(error), error.err_code in TEMPORARY_ERRORS))
+                    refused.append(Refused(index, str(error), error.err_code in NO_SPACE_ERRORS))
         return refused
 
     def _exceeded_limit(self, outgoing: Outgoing, size: int) -> str:
@@ -378,11 +398,10 @@ class Streams:
         headers = encode_headers(outgoing, None if stream.supports_schedules else due)
         if due is not None and stream.supports_schedules:
             at = utc_datetime(due / 1000).isoformat(timespec="milliseconds")
-            headers["Nats-Schedule"] = f"@at {at.removesuffix('+00:00')}Z"
+            headers[SCHEDULE] = f"@at {at.removesuffix('+00:00')}Z"
             headers["Nats-Schedule-Target"] = subject
-            subject = (
-                f"{stream.names.delayed_subject}.{secrets.token_hex(12)}"  # one subject per message
-            )
+            # Each schedule needs its own subject. The due time in it is for `overdue`.
+            subject = f"{stream.names.delayed_subject}.{due:015}-{secrets.token_hex(8)}"
         if self.deduplicates and "message_id" in headers:
             name = deduplication_id(outgoing.message)
             if name == message_id:  # a message that re-enters a queue needs no deduplication ID

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.wire.amqp.table import encode_table
 
-from ...exceptions import MessageNacked, MessageReturned, NotFound, NotSupported
+from ...exceptions import MessageNacked, MessageReturned, NotFound, NotSupported, PreconditionFailed
 from ...support.sqs_arguments import DELAY_HEADER
 from ...transport.property_records import to_field_table
 from ..common import RETRY_INTERVAL
@@ -82,6 +82,17 @@ class BackendDialect(Dialect):
         if await self._backend.is_provisioned(name):
             await ensure_queue(self._pool, name, arguments)  # only in this process
         await self._backend.mark_draining(name)
+
+    async def declare_if_room(self, queue: str, declare: Step) -> None:
+        """Skip the declaration on a full backend, so that the worker can start and drain it."""
+        from ...backends.core.driver import BackendFull  # noqa: PLC0415 -- loads the backends
+
+        self._backend._inner.mark_optional(queue)
+        try:
+            await declare()
+        except PreconditionFailed as error:
+            if not isinstance(error.__cause__ and error.__cause__.__cause__, BackendFull):
+                raise
 
     def is_missing(self, queue: str) -> bool:
         """Return whether a consumer is waiting for its queue to be provisioned."""

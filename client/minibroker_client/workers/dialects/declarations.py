@@ -52,7 +52,7 @@ async def ensure_queue(pool: ChannelPool, name: str, arguments: dict[str, Any]) 
         try:
             await pool.declare(name, passive=True)
         except NotFound:
-            raise error from None
+            raise error from error.__cause__
         return None
 
 

@@ -169,6 +169,10 @@ class Dialect:
     async def drain_delay_queue(self, name: str, arguments: dict[str, Any]) -> None:
         """Let the retries in an earlier release's delay queue return. A broker does that itself."""
 
+    async def declare_if_room(self, queue: str, declare: Step) -> None:
+        """Declare a queue that can also be declared on demand. A full broker still accepts it."""
+        await declare()
+
     def is_missing(self, queue: str) -> bool:
         """Return `False`, because a broker cancels the consumers of a missing queue."""
         return False

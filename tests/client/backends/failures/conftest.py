@@ -7,11 +7,13 @@ import pytest
 from ..namespaces import KINDS
 from .base import Resolver
 from .mongodb import FaultyMongoDB
+from .nats import FaultyNats
 from .redis import FaultyRedis, FaultyValkey
 from .servicebus import FaultyServiceBus
 from .sqs import FaultySQS
 
 SERVERS = {
+    "nats": FaultyNats,
     "redis": FaultyRedis,
     "valkey": FaultyValkey,
     "moto": FaultySQS,

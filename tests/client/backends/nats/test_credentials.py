@@ -6,15 +6,17 @@ import base64
 import hashlib
 import json
 import sys
+import time
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import pytest
 
-from minibroker_client import Connection, Queue
+from minibroker_client import Connection, Queue, RpcClient, Worker
 from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
 
+from ....support.waiting import wait_until
 from .conftest import address_at
 
 if TYPE_CHECKING:
@@ -36,11 +38,12 @@ class Key:
         self.pair = nkeys.from_seed(seed)
         self.seed, self.public = seed.decode(), self.pair.public_key.decode()
 
-    def issue(self, subject: Key, kind: str, **claims: Any) -> str:
+    def issue(self, subject: Key, kind: str, expires: int = 0, **claims: Any) -> str:
         """Return a JWT for `subject`, signed with this key."""
         header = {"typ": "JWT", "alg": "ed25519-nkey"}
         nats = {"type": kind, "version": 2, **claims}
         body = {"iat": 1, "iss": self.public, "sub": subject.public, "nats": nats}
+        body |= {"exp": expires} if expires else {}
         signed = ".".join(base64url(json.dumps(part).encode()) for part in (header, body))
         return f"{signed}.{base64url(self.pair.sign(signed.encode()))}"
 
@@ -65,9 +68,9 @@ def assert_delivers(url: str, **options: Any) -> None:
         assert jobs.get(no_ack=True).payload == "job"
 
 
-def test_a_credentials_file_authenticates_in_operator_mode(
-    server: ConfiguredServer, tmp_path: Path
-) -> None:
+@pytest.fixture
+def account(server: ConfiguredServer) -> Key:
+    """Start the server in operator mode, and return the key of its account."""
     operator = Key("operator", nkeys.PREFIX_BYTE_OPERATOR)
     system, account = (Key(name, nkeys.PREFIX_BYTE_ACCOUNT) for name in ("system", "account"))
     limits = {**UNLIMITED, "conn": -1, "disk_storage": -1, "streams": -1, "consumer": -1}
@@ -81,6 +84,29 @@ def test_a_credentials_file_authenticates_in_operator_mode(
         },
     )
     server.start()
+    return account
+
+
+@pytest.mark.full
+def test_a_worker_continues_when_its_expired_credentials_file_is_replaced(
+    server: ConfiguredServer, account: Key, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    user, file, done = Key("user"), tmp_path / "user.creds", []
+    expiring = account.issue(user, "user", int(time.time()) + 5, **UNLIMITED)
+    options = {"user_credentials": write_credentials(file, expiring, user.seed)}
+    worker = Worker(server.url, transport_options=options)
+    worker.handler("jobs")(done.append)
+    with worker:
+        wait_until(lambda: "authentication expired" in caplog.text.lower(), lambda: caplog.text)
+        write_credentials(file, account.issue(user, "user", **UNLIMITED), user.seed)
+        with RpcClient(server.url, transport_options=options) as client:
+            client.send("jobs", "after")
+        wait_until(lambda: done == ["after"])
+
+
+def test_a_credentials_file_authenticates_in_operator_mode(
+    server: ConfiguredServer, account: Key, tmp_path: Path
+) -> None:
     user = Key("user")
     jwt = account.issue(user, "user", **UNLIMITED)
     unix = write_credentials(tmp_path / "unix.creds", jwt, user.seed)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..calls import DriverCalls
-from ..driver import ClientRegistry, RegistryUnavailable
+from ..driver import BackendFull, ClientRegistry, RegistryUnavailable
 from ..renewer import LeaseRenewer
 from ..shared import wall_clock
 
@@ -61,6 +61,8 @@ class Registration:
         self.id = new_client_id()
         """The ID that marks the exclusive queues that this connection declares."""
         self._registry: ClientRegistry | None = getattr(self._calls.driver, "registry", None)
+        self._suspended: ClientRegistry | None = None
+        """The registry while the backend is full. Each renewal tries to resume using it."""
         self.records: dict[str, set[str]] = {}
         """The names of the queues that each record lists, by client ID."""
         self.owner_ids: set[str] = set()
@@ -107,7 +109,7 @@ class Registration:
     def add_consumer(self, queue: str) -> None:
         """List a queue as consumed."""
         self.cancelled.discard(queue)
-        if self._registry is None or queue in self._record_of:
+        if (self._registry or self._suspended) is None or queue in self._record_of:
             return
         with_room = (each for each, held in self.records.items() if len(held) < QUEUES_PER_RECORD)
         client = self._record_of[queue] = next(with_room, None) or new_client_id()
@@ -143,13 +145,14 @@ class Registration:
         self.remove_cancelled()
         if self.records and time.monotonic() >= self._next_renewal:
             self._next_renewal = time.monotonic() + self.lifetime / 3
+            self._registry, self._suspended = self._registry or self._suspended, None
             for client in list(self.records):
                 self._write(client)
 
     @property
     def needs_renewal(self) -> bool:
         """Whether the registry has records of this connection."""
-        return self._registry is not None and bool(self.records)
+        return (self._registry or self._suspended) is not None and bool(self.records)
 
     def close(self) -> None:
         """Remove all records."""
@@ -190,7 +193,7 @@ class Registration:
         if len(self.records) == 1:
             self._next_renewal = time.monotonic() + self.lifetime / 3
         self._call(lambda registry: registry.register(client, value, self.lifetime))
-        if self._registry is not None:
+        if self.needs_renewal:
             self._renewer.ensure_running()
 
     def _remove(self, client: str) -> None:
@@ -210,6 +213,8 @@ class Registration:
             return operation(registry)
         except RegistryUnavailable as error:
             self._registry = None
+            if isinstance(error.__cause__, BackendFull):
+                self._suspended, self._has_lapsed = registry, True
             logger.warning(
                 "the client registry is unavailable, so exclusive queues of dead clients are not "
                 "removed, and if_unused, auto_delete and x-expires cannot take all consumers into "
