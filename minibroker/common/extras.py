@@ -11,8 +11,8 @@ REQUIREMENTS = {
     "brotli": ("brotli>=1.2",),
     "management": ("anyio>=4", "PyYAML>=6.0.1", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
     "mongodb": ("pymongo>=4.10",),
-    "nats": ("nats-py>=2.13", "nkeys>=0.2.1"),
-    "redis": ("redis>=5.1",),
+    "nats": ("nats-py>=2.13,<3", "nkeys>=0.2.1"),
+    "redis": ("redis>=5.1,<9",),
     "sqs": ("boto3>=1.36",),
     "yaml": ("PyYAML>=6.0.1",),
     "zstd": ("zstandard>=0.22",),
@@ -23,3 +23,11 @@ REQUIREMENTS = {
 def install_command(name: str) -> str:
     """Return the pip command that installs an extra's packages, or else the package `name`."""
     return " ".join(["pip install", *(f'"{each}"' for each in REQUIREMENTS.get(name, [name]))])
+
+
+def incompatible_library(package: str, tested: str, cause: Exception) -> ImportError:
+    """Return the error for a library whose private API differs from that of version `tested`."""
+    return ImportError(
+        f"MiniBroker does not support the installed version of {package} ({cause}). Upgrade "
+        f"MiniBroker, or run: {install_command(f'{package}=={tested}.*')}"
+    )

@@ -9,13 +9,21 @@ import ssl
 from contextlib import suppress
 from email.utils import formatdate
 from importlib.util import find_spec
+from inspect import signature
 from typing import TYPE_CHECKING, Any
 
 import uvicorn
-from uvicorn.protocols.http.h11_impl import H11Protocol
-from uvicorn.server import ServerState
 
+from ..common.extras import incompatible_library
 from .http_connections import MAX_HEAD, MAX_WEBSOCKET_MESSAGE, HttpConnections, supervised
+
+try:  # uvicorn's private API
+    from uvicorn.protocols.http.h11_impl import H11Protocol
+    from uvicorn.server import ServerState
+
+    signature(H11Protocol).bind(config=None, server_state=None, app_state=None)
+except (ImportError, TypeError) as error:
+    raise incompatible_library(package="uvicorn", tested="0.58", cause=error) from error
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

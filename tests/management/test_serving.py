@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import runpy
 import socket
 import sys
 import time
@@ -153,3 +154,10 @@ def test_date_header_is_current_without_a_periodic_timer(monkeypatch):
             with urlopen(api.url) as response:
                 assert response.headers["date"] == expected
     assert not ticks
+
+
+@pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
+def test_an_incompatible_uvicorn_is_named(monkeypatch):
+    monkeypatch.setattr("uvicorn.protocols.http.h11_impl.H11Protocol", lambda *_: None)
+    with pytest.raises(ImportError, match=r"version of uvicorn .*pip install .uvicorn==0"):
+        runpy.run_module("minibroker.management.http_server")

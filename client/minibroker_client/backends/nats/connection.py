@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from minibroker.common.advice import warn_user
+from minibroker.common.extras import incompatible_library
 
 from ...transport.base import Address
 from ...transport.dialling import masked_url, server_name, tls_context
@@ -125,6 +126,12 @@ class NatsConnection:
             if is_login_rejected(self._last_error or error):
                 text += f": {authorization_hint(address)}"
             raise DriverError(text) from error
+        self._inbox = self.client.new_inbox()
+        # No limits, so that no reply is dropped. There is at most one reply per request.
+        replies = await self.client.subscribe(
+            f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
+        )
+        _check_private_api(self.client, replies)
         if address.ssl and not self._is_encrypted():
             warn_user(
                 f"'ssl' is ignored, and the connection to {masked_url(address)} is not encrypted: "
@@ -132,11 +139,6 @@ class NatsConnection:
             )
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._on_closed)
-        self._inbox = self.client.new_inbox()
-        # No limits, so that no reply is dropped. There is at most one reply per request.
-        await self.client.subscribe(
-            f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
-        )
 
     def _is_encrypted(self) -> bool:
         return self.client._transport._io_writer.get_extra_info("ssl_object") is not None
@@ -315,6 +317,15 @@ def parse_api_reply(answer: Any, operation: str) -> dict[str, Any]:
         text = f"NATS: {operation}: {error.get('description')}"
         raise APIError(text, error.get("code", 0), error.get("err_code", 0))
     return found
+
+
+def _check_private_api(client: Any, subscription: Any) -> None:
+    """Raise `ImportError` if nats-py lacks one of the private names that the driver uses."""
+    try:
+        _ = client._reading_task, client._server_info, client._transport._io_writer
+        _ = client._send_unsubscribe, subscription._id
+    except AttributeError as error:
+        raise incompatible_library(package="nats-py", tested="2.17", cause=error) from error
 
 
 def _error_suffix(error: Exception | None) -> str:

@@ -34,6 +34,12 @@ def test_a_closed_port_raises_driver_error_immediately() -> None:
         NatsDriver(address_at(port))
 
 
+def test_an_incompatible_nats_py_is_named(address, monkeypatch) -> None:
+    monkeypatch.delattr("nats.aio.client.Client._send_unsubscribe")
+    with pytest.raises(ImportError, match=r"_send_unsubscribe.*pip install .nats-py==2"):
+        NatsDriver(address)
+
+
 @pytest.mark.integration
 def test_a_silent_server_hits_the_connect_timeout() -> None:
     with socket.socket() as bound:
