@@ -21,7 +21,7 @@ from urllib.parse import quote
 from minibroker.common.unix_time import utc_datetime
 
 from ..core.deduplication import deduplication_id
-from ..core.driver import MIB, Outgoing, Refused
+from ..core.driver import MIB, Outgoing, Refused, TooLarge
 from ..core.shared import wall_clock
 from .connection import (
     NO_RESPONDERS,
@@ -50,6 +50,8 @@ Older servers confirm a larger message and then cannot read it. Source: nats-ser
 """
 JETSTREAM_UNAVAILABLE = 10008
 """The error code of a server whose JetStream cluster is temporarily unavailable."""
+EXCEEDS_MAX_MSG_SIZE = 10054
+"""The error code for a message that exceeds its stream's `max_msg_size`."""
 RETRY_DELAYS = (0.1, 0.25, 0.5, 1.0)
 """Seconds to wait before each retry while a stream elects a new leader."""
 ACK_WAIT_CACHE_SECONDS = 1.0
@@ -330,7 +332,9 @@ class Streams:
         refused: list[Refused] = []
         for index, outgoing in enumerate(batch):
             request = await self._publish_request(outgoing)
-            if reason := self._exceeded_limit(outgoing, payload_size(request[2] or {}, request[1])):
+            if reason := self._size_error(payload_size(request[2] or {}, request[1])):
+                refused.append(TooLarge(index, reason))
+            elif reason := self._delay_error(outgoing):
                 refused.append(Refused(index, reason))
             else:
                 requests.append(request)
@@ -348,17 +352,21 @@ class Streams:
                 except APIError as error:
                     if error.err_code == JETSTREAM_UNAVAILABLE:
                         raise
-                    refused.append(Refused(index, str(error), error.err_code in NO_SPACE_ERRORS))
+                    kind = TooLarge if error.err_code == EXCEEDS_MAX_MSG_SIZE else Refused
+                    refused.append(kind(index, str(error), error.err_code in NO_SPACE_ERRORS))
         return refused
 
-    def _exceeded_limit(self, outgoing: Outgoing, size: int) -> str:
-        """Return the reason why NATS cannot store a message, or an empty string."""
-        max_age_ms, max_payload = self.get(outgoing.queue).max_age_ms, self._wire.client.max_payload
+    def _delay_error(self, outgoing: Outgoing) -> str:
+        max_age_ms = self.get(outgoing.queue).max_age_ms
         if 0 < max_age_ms <= outgoing.delay:
             return (
                 f"NATS deletes messages in queue {outgoing.queue!r} after {max_age_ms / 1000:g} s, "
                 "so the delay must be shorter"
             )
+        return ""
+
+    def _size_error(self, size: int) -> str:
+        max_payload = self._wire.client.max_payload
         if size > max_payload:
             limit = f"the NATS server's max_payload is {max_payload}"
         elif size > MAX_STORED_BYTES:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ..core.driver import MIB, JobOutput, Outgoing, Refused
+from ..core.driver import MIB, JobOutput, Outgoing, Refused, TooLarge
 from .commands import Command
 from .errors import OUT_OF_MEMORY_REASON, is_full, is_unusable_key, moved_to
 from .layouts import Layout
@@ -106,7 +106,7 @@ class MessageWriter:
     def refusal(self, index: int, error: Exception) -> Refused:
         """Describe why a message was rejected. Raises `DriverError` if the server has failed."""
         if isinstance(error, TooLargeError):
-            return Refused(index, str(error))
+            return TooLarge(index, str(error))
         if is_full(error):
             return Refused(index, OUT_OF_MEMORY_REASON, full=True)
         if is_unusable_key(error):

@@ -5,11 +5,14 @@ import re
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 
+from minibroker import Broker
 from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client.bridge import Bridge, BridgeLink
+from minibroker_client.bridge.unsettled import LOSSES_BEFORE_SUSPECT
 from minibroker_client.exceptions import MiniBrokerClientError
 
 from ....support.servers.serve import environment
@@ -124,6 +127,46 @@ def test_work_continues_after_a_failure_including_jobs_that_fell_due(
             wait_until(lambda: time.monotonic() > overdue)  # by the server's clock
         client.send(queue, "after", timeout=TIMEOUT)
         wait_until(lambda: set(done) == {"delayed", "after"}, lambda: f"both jobs, not {done}")
+
+
+@contextmanager
+def bridging(server, options, queue, *bodies):
+    """Run a link that drops unfit messages, and yield a function that returns its health."""
+    options = {name: value for name, value in options.items() if not name.startswith("interval")}
+    with Broker() as source, Connection(source) as connection:
+        publish(connection, queue, *bodies)
+        link = BridgeLink(
+            name="up", source=source, queue=queue, target=server.url, exchange="", unfit="drop",
+            target_options=options, interval_start=0.01, interval_step=0,
+        )  # fmt: skip
+        with Bridge(link) as bridge:
+            yield lambda: bridge.health()["up"]
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_bridge_reports_the_cause_and_keeps_its_backlog(server, options, queue, failure):
+    with connect(server, options) as connection:
+        publish(connection, queue, "0")
+    with ExitStack() as outage:
+        outage.enter_context(server.failing(failure))
+        with bridging(server, options, queue, "1", "2") as health:
+            # After that many connection losses, a link may blame a message.
+            attempts = 1 if failure == "dns_failure" else 3 * LOSSES_BEFORE_SUSPECT
+            wait_until(lambda: health().errors >= attempts, health)
+            wait_until(lambda: re.search(server.causes[failure], health().last_error), health)
+            assert health().forwarded == 0
+            outage.close()
+            wait_until(lambda: health().forwarded + health().dropped == 2, health)
+            assert health().dropped == 0
+    assert drain(server, options, queue, 3) == ["0", "1", "2"]
+
+
+def test_an_oversized_message_does_not_block_a_bridge(server, options, queue):
+    with connect(server, options) as connection:
+        publish(connection, queue, "0")
+    with bridging(server, options, queue, "x" * server.oversized, "small") as health:
+        wait_until(lambda: health().forwarded == health().dropped == 1, health)
+    assert drain(server, options, queue, 2) == ["0", "small"]
 
 
 def test_a_failed_dns_lookup_is_retried(server, options, queue):
