@@ -164,6 +164,9 @@ class Jobs:
     def _requeue_later(self, job: Job) -> None:
         if not (self.stop.is_abandoned or job.message.channel.closed):
             self.scheduler.park(job)
+            # A full backend rejects the outcomes of failed jobs until other jobs have made room.
+            if job.session.dialect.has_leases and len(self.scheduler.parked) < MAX_PARKED:
+                self._sources[job.handler].exceed_prefetch()
             self._loop.call_later(RETRY_INTERVAL, self.scheduler.unpark, job)
             self._loop.call_later(RETRY_INTERVAL, requeue, job.message)
 

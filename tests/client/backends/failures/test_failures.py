@@ -13,7 +13,7 @@ from minibroker import Broker
 from minibroker_client import Connection, Queue, RpcClient, Worker
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.unsettled import LOSSES_BEFORE_SUSPECT
-from minibroker_client.exceptions import MiniBrokerClientError
+from minibroker_client.exceptions import MiniBrokerClientError, NotFound
 
 from ....support.servers.serve import environment
 from ....support.waiting import TIMEOUT, wait_until
@@ -82,8 +82,9 @@ def drain_with_worker(server, options, queue, count):
 
 
 def count_messages(server, options, queue):
-    with connect(server, options) as connection:
+    with connect(server, options) as connection, suppress(NotFound):
         return connection.channel().queue_declare(queue, passive=True).message_count
+    return 0
 
 
 @pytest.mark.parametrize("failure", FAILURES)
@@ -188,6 +189,34 @@ def test_a_new_consumer_drains_a_full_server(server, options, queue, consume):
     with server.failing("full"):
         assert consume(server, options, queue, 3) == ["1", "2", "3"]
     wait_until(lambda: count_messages(server, options, queue) == 0)
+
+
+def test_a_failing_job_does_not_stop_a_worker_from_draining_a_full_server(
+    server, options, queue, monkeypatch
+):
+    if reason := server.impossible.get("draining"):
+        pytest.skip(reason)
+    monkeypatch.setattr("minibroker_client.workers.jobs.RETRY_INTERVAL", 0.5)
+    others, done, is_full = {"4", "5", "6"}, [], True
+    worker = Worker(server.url, transport_options=options, concurrency=1)
+
+    @worker.handler(queue, retries=1000, backoff=0)
+    def handle(body):
+        if is_full and body not in others:
+            raise OSError("the database is down")
+        done.append(body)
+
+    with connect(server, options) as connection:
+        publish(connection, queue, "1", "2", "3", *sorted(others))
+    with ExitStack() as full:
+        full.enter_context(server.failing("full"))
+        with worker:
+            wait_until(lambda: others <= set(done), lambda: f"the other jobs, not {done}")
+            full.close()
+            is_full = False
+            wait_until(
+                lambda: len(set(done)) + count_messages(server, options, f"{queue}.dead") == 6
+            )
 
 
 def consume_and_close(server, options, queue):
