@@ -10,6 +10,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import exceptions
+from minibroker_client.backends.core.driver import Put, Refused
 from minibroker_client.backends.core.expiry import MAX_SWEEP_INTERVAL, sweep
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
@@ -169,6 +170,51 @@ def test_a_rejected_dead_letter_is_logged_and_does_not_fail_the_consumer(
     assert client.driver.backend.bodies("dying") == [b"bad"]
 
 
+@pytest.mark.parametrize(
+    ("rejects", "stored"),
+    [
+        (lambda put: "x-death" in put.message.headers, {"graves", "copies"}),
+        (lambda put: put.queue == "graves", {"copies"}),
+        (lambda _: True, {"dying"}),
+    ],
+    ids=["with x-death", "one target", "always"],
+)
+def test_a_rejected_dead_letter_leaves_its_source_only_if_a_queue_has_it(
+    client, backend, monkeypatch, rejects, stored
+):
+    def put(batch):
+        original([each for each in batch if not rejects(each)])
+        return Put(refused=[Refused(at, "no") for at, each in enumerate(batch) if rejects(each)])
+
+    client.channel.declare_queue("dying", arguments={"x-dead-letter-exchange": "amq.fanout"})
+    for queue in ("graves", "copies"):
+        client.channel.declare_queue(queue)
+        client.channel.bind_queue(queue, "amq.fanout")
+    client.publish("dying", b"bad")
+    client.channel.get("dying")
+    original = client.driver.put
+    monkeypatch.setattr(client.driver, "put", put)
+    client.channel.reject(1, requeue=False)
+    assert {name for name, messages in backend.queues.items() if messages} == stored
+    assert len(client.driver.pop_calls("ack")) == ("dying" not in stored)
+
+
+def test_dead_letters_that_are_rejected_after_an_interruption_stay_in_their_source(client, backend):
+    def interrupt():
+        client.channel.inner.reject(second.delivery.tag, requeue=False)  # without a flush
+        raise KeyboardInterrupt
+
+    declare_with_dead_lettering(client)
+    for body in (b"1", b"2"):
+        client.publish("dying", body)
+    first, second = client.channel.get("dying"), client.channel.get("dying")
+    client.driver.rejected_bodies, client.driver.before["put"] = {b"1", b"2"}, interrupt
+    with pytest.raises(KeyboardInterrupt):
+        client.channel.reject(first.delivery.tag, requeue=False)
+    client.channel.flush("basic.reject")
+    assert backend.bodies("dying") == [b"1", b"2"]
+
+
 def test_a_late_dead_letter_is_not_acked_in_its_queue(
     client: FakeClient, clock: Clock, backend: FakeBackend
 ) -> None:
@@ -244,6 +290,26 @@ def test_expired_messages_are_dead_lettered_under_the_lock(
     monkeypatch.setattr(remote.vhost.queues["step"], "drop_if_overdue", drop_if_overdue)
     sweep(remote.vhost.expiring)
     assert locked == [True]
+
+
+@pytest.mark.parametrize("key", [None, "graves"], ids=["own key", "fixed key"])
+@pytest.mark.parametrize("tag", [0, 2, 3])
+def test_a_multiple_nack_finds_a_dead_letter_queue_just_declared_by_another_client(
+    client, open_client, backend, key, tag
+):
+    routing = {"x-dead-letter-routing-key": key} if key else {}
+    client.channel.declare_queue(
+        "dying", arguments={"x-dead-letter-exchange": "amq.direct", **routing}
+    )
+    queues = {0: ["q", "dying"], 2: ["q", "dying"], 3: ["q", "dying", "q"]}[tag]
+    for queue in queues:
+        client.publish(queue, queue.encode())
+        client.channel.get(queue)
+    other = open_client().channel
+    other.declare_queue("graves")
+    other.bind_queue("graves", "amq.direct", key or "dying")
+    client.channel.nack(tag, multiple=True, requeue=False)
+    assert backend.bodies("graves") == [b"dying"]
 
 
 @pytest.mark.parametrize("consumes", [False, True])

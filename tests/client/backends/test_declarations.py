@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -486,3 +487,16 @@ def test_exchanges_auto_deleted_with_a_queue_leave_no_entry(client: FakeClient) 
     client.channel.call(QueueBind("q", "b"))
     client.channel.call(QueueDelete("q"))
     assert client.driver.backend.topology_entries == {}
+
+
+@pytest.mark.parametrize("has_empty_check", [False, True])
+@pytest.mark.parametrize("count", [0, 1])
+def test_if_empty_deletes_only_an_empty_queue(client, backend, has_empty_check, count):
+    for _ in range(count):
+        client.publish("q")
+    if has_empty_check:  # as for a backend whose size is an estimate
+        client.driver.is_empty = lambda queue: not backend.queues[queue]
+        client.driver.size = lambda _: 0
+    with pytest.raises(exceptions.PreconditionFailed) if count else nullcontext():
+        client.channel.call(QueueDelete("q", if_empty=True))
+    assert len(client.driver.pop_calls("delete")) == (not count)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ import pytest
 from minibroker.errors import ConnectionForced, PreconditionFailed
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client import exceptions
+from minibroker_client.backends.core.driver import Denied, Put
 from minibroker_client.support.sqs_arguments import DELAY_HEADER
 
 from .fake import FEATURES
@@ -196,8 +198,9 @@ def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
     assert "put failed" in caplog.text
 
 
-def test_an_interruption_loses_no_batched_publish(
-    confirming: FakeClient, backend: FakeBackend
+@pytest.mark.parametrize("rejected", [[], [1], [2], [3]])
+def test_an_interruption_neither_loses_a_batched_publish_nor_mixes_up_the_confirms(
+    confirming: FakeClient, backend: FakeBackend, rejected: list[int]
 ) -> None:
     def interrupt() -> None:
         confirming.publish("q", b"3")
@@ -208,8 +211,9 @@ def test_an_interruption_loses_no_batched_publish(
     confirming.driver.before["put"] = interrupt
     with pytest.raises(KeyboardInterrupt):
         confirming.channel.wait_for_confirms()
-    assert confirming.channel.wait_for_confirms() == []
-    assert backend.bodies("q") == [b"1", b"2", b"3"]
+    confirming.driver.rejected_bodies = {b"%d" % each for each in rejected}
+    assert confirming.channel.wait_for_confirms() == rejected
+    assert backend.bodies("q") == [b"%d" % each for each in (1, 2, 3) if each not in rejected]
 
 
 def test_a_full_batch_is_sent_automatically(open_client: OpenClient) -> None:
@@ -265,6 +269,35 @@ def test_an_unroutable_mandatory_message_is_returned_and_confirmed(
     assert confirming.channel.confirmed(number)
     assert [each.message.body for each in confirming.returned] == [b"lost"]
     assert confirming.driver.pop_calls("put") == []
+
+
+def test_the_confirm_of_an_unroutable_message_covers_no_earlier_publish(confirming):
+    confirming.driver.rejected_bodies = {b"rejected"}
+    confirming.publish("q", b"rejected")
+    confirming.publish("nowhere", b"unroutable")
+    assert confirming.channel.wait_for_confirms() == [1]
+
+
+@pytest.mark.parametrize(
+    ("deleted", "mandatory", "is_returned"),
+    [("qr", True, True), ("qr", False, False), ("q", True, False)],
+)
+def test_a_mandatory_message_is_returned_if_all_of_its_queues_were_just_deleted(
+    confirming, open_client, monkeypatch, deleted, mandatory, is_returned
+):
+    channel, other, put = confirming.channel, open_client().channel, confirming.driver.put
+    for queue in "qr":
+        channel.declare_queue(queue)
+        channel.call(QueueBind(queue, "amq.fanout"))
+    for queue in deleted:
+        other.delete_queue(queue)
+    monkeypatch.setattr(
+        confirming.driver, "put", lambda batch: replace(put(batch), deleted_queues=list(deleted))
+    )
+    number = channel.publish("amq.fanout", "", b"1", channel.properties({}), mandatory)
+    assert channel.confirmed(number)
+    confirming.drain_all()
+    assert len(confirming.returned) == is_returned
 
 
 def test_the_topology_is_refreshed_before_a_message_counts_as_unroutable(
@@ -365,3 +398,13 @@ def test_a_delayed_message_reaches_each_queue_once_despite_a_topology_change(cli
     client.channel.publish("amq.fanout", "", b"", properties)
     stored = client.driver.backend.queues
     assert [each.outgoing.delay for queue in "abc" for each in stored[queue]] == [5000] * 3
+
+
+@pytest.mark.parametrize("nacks_denied", [False, True])
+def test_a_forbidden_publish_is_never_confirmed(confirming, monkeypatch, nacks_denied):
+    confirming.remote.writes.nacks_denied = nacks_denied
+    monkeypatch.setattr(confirming.driver, "put", lambda _: Put(refused=[Denied(0, "forbidden")]))
+    number = confirming.publish("q")
+    lost = pytest.raises(exceptions.ConnectionForced, match="forbidden")
+    with nullcontext() if nacks_denied else lost:
+        assert not confirming.channel.confirmed(number)

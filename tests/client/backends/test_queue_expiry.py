@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
-from minibroker_client.backends.core.topology import LocalRegistry, entity_key
+from minibroker_client.backends.core.driver import RegistryUnavailable
+from minibroker_client.backends.core.topology import LocalRegistry, LocalTopology, entity_key
 from minibroker_client.exceptions import ConnectionForced, NotFound
 
-from .fake import FEATURES, FakeDriver
+from .fake import FEATURES, FakeBackend, FakeClient, FakeDriver
 
 EXPIRES = 1000
 EXPIRING = QueueDeclare("q", arguments={"x-expires": EXPIRES * 1000})
 AUTO_DELETE = QueueDeclare("q", auto_delete=True)
+EXCLUSIVE = QueueDeclare("q", exclusive=True)
 SLOW_RECREATION = replace(FEATURES, recreation_delay=60)
 
 
@@ -136,3 +139,67 @@ def test_closing_deletes_the_storage_of_a_cancelled_exclusive_queue(open_client)
     client.connection.close()
     assert client.driver.pop_calls("delete") == [("delete", "q")]
     assert client.driver.backend.topology_entries == {}
+
+
+@pytest.mark.parametrize("declaration", [EXPIRING, EXCLUSIVE], ids=["expiring", "exclusive"])
+def test_a_queue_that_is_replaced_during_the_check_keeps_its_messages(
+    open_client, clock, declaration
+):
+    def replace_queue():
+        del FakeDriver.registry.load
+        creator.channel.call(QueueDelete("q"))
+        creator.channel.declare_queue("q")
+        creator.publish("q", b"kept")
+        return {}
+
+    creator = open_client()
+    creator.channel.call(declaration)
+    checker = open_client()
+    clock.seconds += 2 * EXPIRES
+    checker.remote.topology.refresh(True)
+    FakeDriver.registry.load = replace_queue
+    checker.remote.lifetime.remove_abandoned_queues()
+    assert creator.driver.backend.bodies("q") == [b"kept"]
+
+
+@pytest.mark.parametrize("declaration", [EXPIRING, EXCLUSIVE], ids=["expiring", "exclusive"])
+def test_a_client_that_may_not_read_the_registry_deletes_no_queue(
+    open_client, survives, monkeypatch, declaration
+):
+    def forbid():
+        raise RegistryUnavailable("no permission")
+
+    open_client().channel.call(declaration)
+    monkeypatch.setattr(FakeDriver.registry, "load", forbid)
+    assert survives(2 * EXPIRES)
+
+
+def test_a_lost_consumers_queue_survives_until_its_record_expires(open_client, survives):
+    client = open_client()
+    client.channel.call(AUTO_DELETE)
+    client.consume()
+    client.remote.on_backend_lost(OSError())
+    assert survives(1)
+    assert not survives(60)
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_without_a_shared_topology_only_an_exclusive_queue_is_deleted(clock, exclusive):
+    driver = FakeDriver(FakeBackend())
+    driver.topology = LocalTopology()
+    client = FakeClient(driver)
+    with closing(client.connection):
+        client.channel.call(AUTO_DELETE._replace(exclusive=exclusive))
+        client.publish("q", b"for another process")
+        client.channel.cancel(client.consume())
+        assert len(driver.backend.queues["q"]) == (not exclusive)
+
+
+@pytest.mark.parametrize("requeue", [False, True])
+def test_a_queue_that_was_left_to_kombus_consumers_still_takes_requeued_messages(client, requeue):
+    client.hold(1)
+    queue = client.remote.vhost.queues["q"]
+    queue.may_keep_messages = True
+    client.remote.vhost.remove_declaration(queue)
+    client.channel.reject(1, requeue=requeue)
+    assert client.driver.backend.bodies("q") == [b"0"] * requeue
