@@ -537,7 +537,7 @@ class TargetEnd(End):
                 where = f"exchange {self._exchange!r}, routing key {outgoing.routing_key!r}"
                 outgoing.returned = f"the message is unroutable ({returned.reply_text}; {where})"
 
-    def refusal(self, number: int) -> UnfitMessage | None:
+    def refusal(self, number: int) -> Exception | None:
         """Return the error for a permanent nack, or `None` if it is not known to be permanent.
 
         Call this once per nack, after `answer`.
@@ -546,7 +546,7 @@ class TargetEnd(End):
             reason = channel.refusal(number)
         else:
             reason = PublishTracker.of(self.channel).permanent_reason(number)
-        return None if reason is None else UnfitMessage(reason)
+        return UnfitMessage(reason) if isinstance(reason, str) else reason
 
     def nack_reason(self, number: int) -> str:
         """Return the suffix for the description of a nack, or an empty string."""

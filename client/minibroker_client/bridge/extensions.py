@@ -5,10 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol, TypeVar, cast, runtime_checkable
 
+from ..exceptions import AccessRefused
 from ..transport.base import Address, Transport
 from ..transport.renamed import Proxy
 
 T = TypeVar("T")
+
+
+class MessageForbidden(AccessRefused):
+    """The target denied the permission for one message. It may accept other messages."""
 
 
 class BridgeOnlyTransport(Transport, Protocol):
@@ -63,7 +68,7 @@ class Selectable(Protocol):
 class NackReasons(Protocol):
     """A channel that can distinguish a permanent nack from a temporary one."""
 
-    def refusal(self, number: int) -> str | None:
+    def refusal(self, number: int) -> str | MessageForbidden | None:
         """Return the reason why a publish was rejected permanently, or `None` if it was not."""
         ...
 

@@ -17,6 +17,7 @@ from typing import Literal
 
 from minibroker.common.jobs import Handling
 
+from ..exceptions import AccessRefused
 from ..lifecycle.publishes import outcome_of
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import directory_id_of
@@ -339,6 +340,8 @@ class Forwarder:
                 self._handle_rejection(
                     outgoing, outgoing.returned or "", self.link.unroutable, True
                 )
+            elif isinstance(answer, AccessRefused):  # the permission may still be granted
+                self._handle_rejection(outgoing, str(answer), "retry", True)
             elif outcome == "refused":
                 self._handle_rejection(outgoing, str(answer), self.link.unfit)
             else:
@@ -567,8 +570,10 @@ class Forwarder:
         [outgoing] = unanswered
         if for_one or self._suspect.is_cause(outgoing, self._clock()):
             held.unsent.remove(outgoing)
-            outgoing.send_alone = True
-            self._handle_rejection(outgoing, str(error), self.link.unfit)
+            # A missing permission is never unfit, and neither is a lost connection in its retry.
+            is_unfit = (for_one or outgoing.overtaken) and not isinstance(error, AccessRefused)
+            outgoing.send_alone, outgoing.overtaken = True, False
+            self._handle_rejection(outgoing, str(error), self.link.unfit if is_unfit else "retry")
             return True
         others_may_pass = self.link.confirm_window > 1 or self.link.unfit != "retry"
         return self._suspect.on_connection_lost(held, error, self._clock(), others_may_pass)

@@ -17,10 +17,11 @@ from ..exceptions import (
     SyntaxInvalid,
 )
 from ..support.reply_texts import is_topic_refused
+from .extensions import MessageForbidden
 from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
-MESSAGE_ERRORS = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
+MESSAGE_ERRORS = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid, MessageForbidden
 """The errors with which a target closes a channel or connection because of a single message."""
 LOSSES_BEFORE_SUSPECT = 3
 SUSPECT_WINDOW = 5.0

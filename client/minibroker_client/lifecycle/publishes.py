@@ -129,7 +129,7 @@ class PublishTracker:
         return tracker if isinstance(tracker, cls) else cls()
 
     def record_reason(self, number: int, reason: str, is_permanent: bool = False) -> None:
-        """Record why a publish is nacked. Only backends give a reason."""
+        """Record why a publish is nacked. Only backends and MQTT give a reason."""
         self._reasons.append((number, reason, is_permanent))
 
     def permanent_reason(self, number: int) -> str | None:

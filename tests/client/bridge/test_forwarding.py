@@ -14,7 +14,7 @@ from minibroker import Broker
 from minibroker.model.flow_control import MEMORY
 from minibroker.model.profile import PROFILES
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueueDelete
-from minibroker_client.bridge import BridgeLink
+from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.model_channel import MemoryChannel
@@ -481,3 +481,21 @@ def test_a_high_delivery_count_logs_a_warning(
     with running(link(queue="counted", routing_key="q")):
         wait_until(far.count)
     assert caplog.text.count(f"has been requeued {returns} times") == warnings
+
+
+@pytest.mark.parametrize("unfit", ["drop", "dead-letter"])
+def test_a_missing_topic_permission_is_never_unfit(near, far, link, scheme, unfit):
+    for end in (near, far):
+        end.raw.call(QueueBind("q", "amq.topic", "#"))
+    for key in ("closed", "open"):
+        near.publish(key.encode(), key=key, exchange="amq.topic")
+    far.where.add_user("link", password="secret")
+    far.where.set_permissions("link")
+    far.where.set_topic_permissions("link", "/", "amq.topic", write="^open$")
+    with far.where.listen() as server:
+        url = f"{scheme}://link:secret@127.0.0.1:{server.port}/"
+        with Bridge(link(target=url, exchange="amq.topic", unfit=unfit)) as bridge:
+            wait_until(lambda: bridge.health()["up"].forwarded == 1)
+            far.where.set_topic_permissions("link", "/", "amq.topic")
+            wait_until(lambda: bridge.health()["up"].forwarded == 2)
+    assert far.bodies() == [b"open", b"closed"]

@@ -23,6 +23,7 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...transport.base import Address, Capabilities, Listener, TransportChannel, answer_to, name_of
 from ...transport.dialling import masked_url
+from ..extensions import MessageForbidden
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_matcher, topic_of
@@ -78,6 +79,7 @@ class MqttChannel:
         self._callback: Callable[[Any], None] | None = None
         self._unacked: deque[tuple[int, int]] = deque()
         self.highest_tag = 0
+        self.confirms = client.confirms
         # A resumed session keeps the subscriptions of earlier filters, and MQTT cannot list them.
         self._may_be_stale = settings.subscription_id and client.session_present
         self._matches = topic_matcher(settings.topic_filter)
@@ -183,7 +185,7 @@ class MqttChannel:
     @property
     def unconfirmed(self) -> int:
         """The number of publishes whose PUBACK has not been read yet."""
-        return len(self._client.confirms)
+        return len(self.confirms)
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the properties for `publish`. Raises `TypeError` for an unknown property name."""
@@ -214,10 +216,9 @@ class MqttChannel:
 
         A rejection is returned only once.
         """
-        confirms = self._client.confirms
-        return None if confirms.is_pending(number) else confirms.take(number)
+        return None if self.confirms.is_pending(number) else self.confirms.take(number)
 
-    def refusal(self, number: int) -> str | None:
+    def refusal(self, number: int) -> str | MessageForbidden | None:
         """Return the reason why a publish was rejected permanently, or `None` if it was not.
 
         Each reason is returned only once.

@@ -23,6 +23,7 @@ from ...lifecycle.publishes import PublishTracker
 from ...transport.base import Address
 from ...transport.dialling import dial, masked_url
 from ...transport.nonblocking import WOULD_BLOCK, NonBlockingSocket
+from ..extensions import MessageForbidden
 from .settings import MQTT5, Settings, incompatibility
 
 MIN_PROGRESS_BYTES = 128
@@ -58,19 +59,14 @@ FAILURE = Reason.UNSPECIFIED
 MAX_REASON_LENGTH = 500
 """The number of characters of a server's reason string that are shown in errors."""
 PAYLOAD_FORMAT_INVALID = 0x99
-PERMANENT_FAILURES = frozenset(
-    {
-        Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, Reason.PACKET_TOO_LARGE,
-        PAYLOAD_FORMAT_INVALID,
-    }
-)  # fmt: skip
-"""The PUBACK reason codes for which a retry would fail in the same way."""
 MESSAGE_ERRORS: dict[int, type[Exception]] = {
     Reason.MALFORMED_PACKET: exceptions.FrameInvalid,
-    **dict.fromkeys(PERMANENT_FAILURES, exceptions.PreconditionFailed),
+    Reason.NOT_AUTHORIZED: MessageForbidden,
+    Reason.TOPIC_NAME_INVALID: exceptions.PreconditionFailed,
     Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
+    PAYLOAD_FORMAT_INVALID: exceptions.PreconditionFailed,
 }
-"""The DISCONNECT reason codes that a published message can cause, and the exception for each."""
+"""The PUBACK and DISCONNECT reason codes that concern one message, and the exception for each."""
 
 
 try:
@@ -144,7 +140,7 @@ class MqttClient:
         self._backlog_size = 0
         """The estimated bytes received since `messages` was last empty."""
         self.confirms = PublishTracker()
-        self.refusals: dict[int, str] = {}
+        self.refusals: dict[int, str | MessageForbidden] = {}
         """The reason for each permanent rejection, by sequence number."""
         self.unanswered: dict[int, tuple[int, str, bool]] = {}
         """The sequence number, topic and retain flag of each unconfirmed publish, by packet ID."""
@@ -369,8 +365,12 @@ class MqttClient:
         reason = self._reason(packet)
         if number:  # otherwise it matches no outstanding publish
             self.confirms.record_confirm(number, False, reason < FAILURE)
-            if reason in PERMANENT_FAILURES:
-                self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
+            if reason in MESSAGE_ERRORS:
+                text = f"topic {topic!r}: {self._last_reason}"
+                is_forbidden = reason == Reason.NOT_AUTHORIZED
+                self.refusals[number] = MessageForbidden(text) if is_forbidden else text
+            elif reason >= FAILURE:
+                self.confirms.record_reason(number, self._last_reason)
             elif reason == Reason.NO_MATCHING_SUBSCRIBERS and not retained:
                 self.discarded_topic = self.discarded_topic or topic
 

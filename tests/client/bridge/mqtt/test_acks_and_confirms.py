@@ -26,6 +26,7 @@ class FakeClient:
 
     where = "mqtt://here/"
     closed = False
+    confirms = None
 
     def __init__(self) -> None:
         self.messages: deque[Any] = deque()
@@ -103,13 +104,13 @@ def test_a_publish_is_acked_or_nacked_by_sequence_number() -> None:
 
 
 def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
-    with target(MqttServer(puback_codes={"a/b": 0x87, "full": 0x97})) as channel:
+    with target(MqttServer(puback_codes={"a/b": 0x90, "full": 0x97})) as channel:
         for key in ("a.b", "full"):
             channel.publish("", key, b"", channel.properties({}))
         channel.wait_for_answers(0, TIMEOUT)
         assert [channel.answer(number) for number in (1, 2)] == [False, False]
         reasons = [channel.refusal(number) for number in (1, 2, 1)]
-    assert reasons == ["topic 'a/b': Not authorized (0x87)", None, None]
+    assert reasons == ["topic 'a/b': Topic name invalid (0x90)", None, None]
 
 
 def test_a_missing_confirm_raises_a_timeout() -> None:

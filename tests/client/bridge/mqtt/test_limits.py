@@ -14,6 +14,7 @@ import pytest
 from minibroker.wire.amqp.spec import QueueBind, QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.bridge import Bridge, BridgeLink
+from minibroker_client.bridge.extensions import MessageForbidden
 from minibroker_client.bridge.mqtt import client, transport
 from minibroker_client.bridge.mqtt.adapter import MqttChannel
 from minibroker_client.bridge.mqtt.client import MqttClient
@@ -51,23 +52,50 @@ def publish_keys(near: BrokerEnd, *keys: str, **values: Any) -> None:
         near.publish(key.encode(), key=key, exchange="amq.topic", **values)
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("policy", ["drop", "retry"])
-def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
-    near: BrokerEnd, policy: str
-) -> None:
-    publish_keys(near, "a", "no.way", "b")
-    with (
-        MqttServer(puback_codes={"no/way": 0x87}) as server,
-        Bridge(up(near, server, unfit=policy)) as on,
-    ):
-        wait_until(lambda: "Not authorized (0x87)" in str(on.health()["up"].last_error))
-        assert "topic 'no/way'" in str(on.health()["up"].last_error)
-        if policy == "drop":
-            wait_until(lambda: on.health()["up"].lag == 0)
-            assert [each.topic for each in server.received] == ["a", "b"]
-            assert (on.health()["up"].forwarded, on.health()["up"].dropped) == (2, 1)
-    assert near.count() == 0 if policy == "drop" else near.count() >= 1
+@pytest.mark.parametrize(
+    ("packet", "code", "outcome"),
+    [
+        *(("puback", code, "forwarded") for code in (0x00, 0x10)),
+        *(("puback", code, "nacked") for code in (0x80, 0x83, 0x91, 0x97, 0xFF)),
+        *(("puback", code, "unfit") for code in (0x90, 0x95, 0x99)),
+        *(("disconnect", code, "unfit") for code in (0x81, 0x90, 0x95, 0x99)),
+        ("puback", 0x87, "forbidden"),
+        ("disconnect", 0x87, "forbidden"),
+    ],
+)
+def test_a_reason_code_decides_whether_a_message_leaves_the_source(near, packet, code, outcome):
+    codes = {"a": code}
+    server = MqttServer(**{f"{packet}_codes": codes})
+    publish_keys(near, "a")
+    with server, Bridge(up(near, server, unfit="drop")) as bridge:
+
+        def counts():
+            health = bridge.health()["up"]
+            return health.forwarded, health.dropped
+
+        if outcome != "forwarded":
+            wait_until(lambda: f"({code:#x})" in str(bridge.health()["up"].last_error))
+        if outcome in {"nacked", "forbidden"}:
+            wait_until(lambda: bridge.health()["up"].errors >= 3)
+            assert counts() == (0, 0)
+        if outcome == "forbidden":
+            publish_keys(near, "allowed")
+            wait_until(lambda: counts() == (1, 0))
+        if outcome != "forwarded":
+            codes.clear()
+        expected = {"unfit": (0, 1), "forbidden": (2, 0)}.get(outcome, (1, 0))
+        wait_until(lambda: counts() == expected)
+    assert near.count() == 0
+
+
+def test_a_forbidden_message_is_not_blamed_for_a_later_connection_loss(near):
+    publish_keys(near, "a")
+    server = MqttServer(disconnect_codes={"a": 0x87})
+    with server, Bridge(up(near, server, unfit="drop")) as bridge:
+        wait_until(lambda: bridge.health()["up"].aside)
+        server.disconnect_codes["a"] = 0x8B
+        wait_until(lambda: "shutting down" in str(bridge.health()["up"].last_error))
+    assert near.count() == 1
 
 
 @pytest.mark.integration
@@ -77,19 +105,6 @@ def test_a_duplicate_puback_is_ignored(near: BrokerEnd) -> None:
         wait_until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
         assert bridge.health()["up"].last_error is None
     assert near.count() == 0
-
-
-@pytest.mark.integration
-def test_a_temporary_rejection_is_retried(near: BrokerEnd) -> None:
-    publish_keys(near, "a")
-    with (
-        MqttServer(puback_codes={"a": 0x97}) as server,
-        Bridge(up(near, server, unfit="drop")) as bridge,
-    ):
-        wait_until(lambda: bridge.health()["up"].errors)
-        server.puback_codes.clear()
-        wait_until(lambda: bridge.health()["up"].forwarded == 1)
-        assert bridge.health()["up"].dropped == 0
 
 
 @pytest.mark.integration
@@ -325,7 +340,7 @@ def test_no_subscription_begins_with_a_dollar(far: BrokerEnd) -> None:
         ),
         (0x95, exceptions.ContentTooLarge, "Packet too large (0x95)"),
         (0x81, exceptions.FrameInvalid, "Malformed packet (0x81)"),
-        (0x87, exceptions.PreconditionFailed, "Not authorized (0x87)"),
+        (0x87, MessageForbidden, "Not authorized (0x87)"),
         (0x99, exceptions.PreconditionFailed, "reason (0x99)"),
         (0x8B, exceptions.ConnectionForced, "closed the connection: Server shutting down (0x8b)"),
     ],

@@ -152,10 +152,11 @@ def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
     with connect_peer(mosquitto) as reading:
         reading.subscribe("open/#")
         with Bridge(up(unfit="drop")) as bridge:
-            wait_until(lambda: bridge.health()["up"].lag == 0)
+            wait_until(lambda: bridge.health()["up"].forwarded == 2)
             health = bridge.health()["up"]
         wait_until(lambda: len(reading.messages) == 2)
-    assert (health.forwarded, health.dropped) == (2, 3)
+    assert (health.forwarded, health.dropped) == (2, 2)
+    assert near.bodies() == [b"2"]  # the forbidden message
     assert [each.payload for each in reading.messages] == [b"1", b"5"]
     assert ("trace", r'"one\ntwo"') in reading.messages[0].properties.UserProperty
 
