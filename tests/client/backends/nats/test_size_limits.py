@@ -5,12 +5,13 @@ from contextlib import closing
 import pytest
 
 from minibroker_client import Connection
+from minibroker_client.backends.core.driver import TooLarge
 from minibroker_client.backends.nats import NatsDriver
-from minibroker_client.backends.nats.streams import MAX_STORED_BYTES
+from minibroker_client.backends.nats.streams import MAX_STORED_BYTES, stream_names
 
 from ....support.waiting import TIMEOUT
 from ..drivers import declare, outgoing
-from .conftest import address_at
+from .conftest import PlainClient, address_at
 
 
 @pytest.fixture(autouse=True)
@@ -34,3 +35,14 @@ def test_properties_count_toward_the_storage_limit(server):
         assert driver.features.max_message_size == MAX_STORED_BYTES
         [refused] = driver.put([outgoing(bytes(MAX_STORED_BYTES))]).refused
     assert "JetStream stores at most" in refused.reason
+
+
+def test_a_message_above_an_operators_max_msg_size_is_too_large(server):
+    address = address_at(server.port)
+    with closing(NatsDriver(address)) as driver, closing(PlainClient(server.url)) as operator:
+        declare(driver)
+        name = stream_names("q", address.options.get("prefix", "minibroker")).stream
+        config = operator.call(operator.stream.stream_info(name)).config
+        operator.call(operator.stream.update_stream(config, max_msg_size=1000))
+        [refused] = driver.put([outgoing(bytes(2000)), outgoing(b"small")]).refused
+    assert isinstance(refused, TooLarge)
