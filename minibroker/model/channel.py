@@ -1650,7 +1650,7 @@ def validate_publish(
 ) -> Message:
     """Validate a publish and return its message. Raises `AMQPError` if it is not allowed."""
     check_name("routing key", routing_key)
-    check_size(len(body), channel.max_message_size)
+    check_size(len(body), channel.max_message_size, channel.vhost.profile)
     channel.connection.access.check("write", "exchange", exchange)
     channel.vhost.declarations.check_publishable(exchange)
     profile = channel.vhost.profile

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import NotAllowed, PreconditionFailed
 from .parameters import USER_LIMITS
-from .profile import with_profile_hint
+from .profile import Profile, with_profile_hint
 
 if TYPE_CHECKING:
     from .broker_model import BrokerModel
@@ -115,14 +115,15 @@ def check_channel_limits(broker: BrokerModel, user: str) -> None:
         )
 
 
-def check_size(size: int, max_size: int) -> None:
+def check_size(size: int, max_size: int, profile: Profile) -> None:
     """Raise `PreconditionFailed` if a body of `size` bytes exceeds the maximum message size."""
     if size > max_size:
         raise with_profile_hint(
             PreconditionFailed(
                 f"message size {size} is larger than configured max size {max_size}"
             ),
-            lambda other: size <= other.max_message_size,
+            # A backend has its own limit, which no profile changes.
+            lambda other: max_size == profile.max_message_size and size <= other.max_message_size,
         )
 
 

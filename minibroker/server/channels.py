@@ -530,7 +530,7 @@ class ServerChannel:
     def check_body_size(self, exchange: str, key: str, properties: Properties, size: int) -> None:
         """Raise `PreconditionFailed` if a body that the server has not stored is too large."""
         try:
-            check_size(size, self.model.max_message_size)
+            check_size(size, self.model.max_message_size, self.model.vhost.profile)
         except AMQPError as error:
             self.model._report_refusal(error, exchange, key, properties, size)
             raise

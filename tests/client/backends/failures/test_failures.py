@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import time
+import traceback
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
@@ -107,8 +108,11 @@ def test_a_publish_is_stored_or_raises_an_error_that_names_the_cause(
 
 def test_an_oversized_message_is_rejected_and_the_next_one_is_stored(server, options, queue):
     with connect(server, options) as connection:
-        with pytest.raises(ERRORS, match=server.causes["oversized"]):
+        with pytest.raises(ERRORS, match=server.causes["oversized"]) as raised:
             publish(connection, queue, "x" * server.oversized)
+        assert not re.search(
+            "profile .* accepts", "".join(traceback.format_exception(raised.value))
+        )
         publish(connection, queue, "small")
     assert drain(server, options, queue, 1) == ["small"]
 
