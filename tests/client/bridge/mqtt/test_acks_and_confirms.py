@@ -27,6 +27,7 @@ class FakeClient:
     where = "mqtt://here/"
     closed = False
     confirms = None
+    session_present = True
 
     def __init__(self) -> None:
         self.messages: deque[Any] = deque()
@@ -72,6 +73,18 @@ def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
     channel.ack(4, True)
     assert client.calls == [("subscribe", "a/#"), ("ack", 7), ("ack", 8), ("ack", 9)]
     assert channel.highest_tag == 4
+
+
+def test_a_message_for_an_earlier_filter_is_acked_in_arrival_order() -> None:
+    client: Any = FakeClient()
+    settings = Settings(side="from", client_id="c", topic_filter="a/#", subscription_id=1)
+    channel = MqttChannel(client, settings, None)
+    first, last = (Publish("old", b"x", 1, False, identifier) for identifier in (6, 8))
+    client.messages.extend([first, message(7), last])
+    channel.consume("a/#", lambda _: None)
+    assert client.calls[1:] == [("ack", 6)]
+    channel.ack(1)
+    assert client.calls[2:] == [("ack", 7), ("ack", 8)]
 
 
 def test_the_packet_identifier_distinguishes_identical_messages() -> None:

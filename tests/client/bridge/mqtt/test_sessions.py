@@ -113,19 +113,6 @@ def test_a_session_on_minibroker_forwards_a_topic_that_the_server_has_rewritten(
             wait_until(far.count)
 
 
-def test_discarding_a_message_does_not_ack_an_earlier_one(down, far, mqtt_peer, caplog):
-    options = {"client_id": "device"}
-    for topic_filter in ("old", "new"):
-        create_subscription(down(queue=topic_filter, source_options=options))
-    mqtt_peer.publish("new", b"held")
-    mqtt_peer.publish("old", b"old")
-    with Bridge(down(queue="new", source_options=options, routing_key="unroutable")):
-        wait_until(lambda: "discarding" in caplog.text)
-    with Bridge(down(queue="new", source_options=options)):
-        wait_until(far.count)
-    assert far.bodies() == [b"held"]
-
-
 @pytest.mark.parametrize(
     ("topic_filter", "matching", "others"),
     [
