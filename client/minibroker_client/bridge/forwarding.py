@@ -571,7 +571,9 @@ class Forwarder:
         if for_one or self._suspect.is_cause(outgoing, self._clock()):
             held.unsent.remove(outgoing)
             # A missing permission is never unfit, and neither is a lost connection in its retry.
-            is_unfit = (for_one or outgoing.overtaken) and not isinstance(error, AccessRefused)
+            # A backend nacks an unfit message, but ends the connection for a forbidden one.
+            is_blamed = outgoing.overtaken and not target.connection.capabilities._is_backend
+            is_unfit = (for_one or is_blamed) and not isinstance(error, AccessRefused)
             outgoing.send_alone, outgoing.overtaken = True, False
             self._handle_rejection(outgoing, str(error), self.link.unfit if is_unfit else "retry")
             return True

@@ -1,11 +1,13 @@
-"""A user who is allowed only the subjects that the manual lists."""
+"""Users who are allowed only some subjects."""
 
 import re
 from pathlib import Path
 
+from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue
+from minibroker_client.bridge import Bridge, BridgeLink
 
-from ....support.waiting import TIMEOUT
+from ....support.waiting import TIMEOUT, wait_until
 
 MANUAL = Path(__file__).parents[4] / "docs/backends/nats.md"
 
@@ -35,3 +37,26 @@ def test_the_manuals_subjects_are_sufficient(server):
         assert jobs.qsize() == 0
         waiting.queue.delete(if_empty=True, if_unused=True)
     assert "Violation" not in server.running.written()
+
+
+def test_a_bridge_keeps_the_messages_for_a_forbidden_queue_and_forwards_the_others(server):
+    permissions = {"publish": {"allow": [">"], "deny": ["minibroker.forbidden"]}}
+    server.configure(
+        authorization={"users": [{"user": "app", "password": "p", "permissions": permissions}]}
+    )
+    server.start()
+    url = f"nats://app:p@127.0.0.1:{server.port}"
+    with Broker() as source, Connection(source) as near, Connection(url) as far:
+        everything = Queue("out", Exchange("all", "fanout"))
+        for name in ("forbidden", "allowed"):
+            far.SimpleQueue(name)
+            near.Producer().publish(1, name, exchange="all", declare=[everything])
+        link = BridgeLink(
+            name="up", source=source, queue="out", target=url, exchange="", unfit="drop",
+            interval_start=0.01, interval_step=0,
+        )  # fmt: skip
+        with Bridge(link) as bridge:
+            wait_until(lambda: (now := bridge.health()["up"]).aside or now.dropped, bridge.health)
+            health = bridge.health()["up"]
+        assert (health.forwarded, health.dropped) == (1, 0)
+        assert everything(near.channel()).get().delivery_info["routing_key"] == "forbidden"
