@@ -235,7 +235,7 @@ class ListLayout(Layout):
         super().__init__(queue, base)
         self.names = names
         self.keys = [*names.list_keys(queue), *self.keys]
-        self.other_keys = []
+        self.counters = []
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """Return an LPUSH command, or the `hold` script call for a delayed message."""

@@ -49,7 +49,7 @@ class Layout(ABC):
     def __init__(self, queue: str, base: str) -> None:
         self.queue = queue
         self.keys = [base + part for part in self.key_suffixes]
-        self.other_keys = [f"{self.keys[0]}:{part}" for part in ("held-ids", "seq", "purged")]
+        self.counters = [f"{self.keys[0]}:held-ids", f"{self.keys[0]}:seq"]
         self.last_expiry_check = 0.0
         """The monotonic time of the last check for expired leases, or 0 before the first check."""
 

@@ -158,7 +158,7 @@ class RedisDriver:
         layout = self.layouts.pop(queue, None)
         if layout is not None:
             script = self._script(layout.scripts["delete"])
-            self._call_after_acks(script, [*layout.keys, *layout.other_keys])
+            self._call_after_acks(script, [*layout.keys, *layout.counters])
 
     def forget(self, queue: str) -> None:
         """Drop the layout, and delete keys that this client wrote after the queue was deleted.
@@ -171,7 +171,7 @@ class RedisDriver:
         self._orphaned.discard(queue)
         if layout is not None and is_orphaned and self.names is None:
             self._hash.delete_unless_declared(
-                entity_key("q", queue), [*layout.keys, *layout.other_keys]
+                entity_key("q", queue), [*layout.keys, *layout.counters]
             )
 
     def queue_location(self, queue: str) -> str:

@@ -541,19 +541,12 @@ SORTED_STEPS = {
         end)
     """,
     "purge": """
-        -- The messages leave the queue at once, and their bodies are then deleted in batches.
-        -- The bodies from an interrupted or concurrent purge come first.
-        local purged, state, count = KEYS[1] .. ':purged', ARGV[2], 0
-        if state == '' and redis.call('ZCARD', purged) == 0 then
-            release_due(purge_batch)
-            if until_due(KEYS[2]) == 0 or until_due(KEYS[3]) == 0 then return {0, ''} end
-            state, count = 'renamed', redis.call('ZCARD', KEYS[1])
-            if count > 0 then redis.call('RENAME', KEYS[1], purged) end
-        end
-        for _, id in ipairs(redis.call('ZRANGE', purged, 0, purge_batch - 1)) do
-            redis.call('ZREM', purged, id)
+        release_due(purge_batch)
+        local ids = redis.call('ZRANGE', KEYS[1], 0, purge_batch - 1)
+        for _, id in ipairs(ids) do
+            redis.call('ZREM', KEYS[1], id)
             delete(id)
         end
-        return (state == '' or redis.call('ZCARD', purged) > 0) and {count, state} or {count}
+        return #ids == purge_batch and {#ids, ''} or {#ids}
     """,
 }

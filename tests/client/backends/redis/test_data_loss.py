@@ -204,7 +204,7 @@ def test_a_lease_from_before_a_queues_keys_were_deleted_settles_no_new_message(
     driver = with_queue()
     put(driver, b"old")
     old = lease(driver)
-    driver.client.delete(*driver.layouts["q"].other_keys, *driver.layouts["q"].keys)
+    driver.client.delete(*driver.layouts["q"].counters, *driver.layouts["q"].keys)
     put(driver, b"new")
     new = lease(driver)
     assert driver.ack(old) == old

@@ -43,8 +43,8 @@ def test_an_unknown_layout_is_rejected_by_name() -> None:
 @pytest.mark.parametrize("arguments", [{}, {"x-redis-layout": "sorted"}])
 def test_all_keys_of_a_queue_are_in_one_slot_of_a_cluster(arguments: dict[str, Any]) -> None:
     found = layout(**arguments)
-    assert len({*found.keys, *found.other_keys}) == len(found.keys) + len(found.other_keys)
-    assert all(each.startswith("p:{q}") for each in (*found.keys, *found.other_keys))
+    assert len({*found.keys, *found.counters}) == len(found.keys) + len(found.other_keys)
+    assert all(each.startswith("p:{q}") for each in (*found.keys, *found.counters))
 
 
 def test_an_entry_of_a_stream_has_a_field_for_each_property() -> None:

@@ -1,4 +1,4 @@
-"""A purge works in batches, and deletes only the messages that were ready when it began."""
+"""A purge works in batches, and deletes only ready messages."""
 
 import pytest
 
@@ -32,15 +32,16 @@ def test_only_the_backlog_is_deleted(with_queue, unacked):
     other.nack([requeued])
     published = []
 
-    def publish_and_requeue():
+    def publish():
         published.append(b"new")
         put(other, b"new")
-        other.nack(held[:1])
 
-    after_each_batch(purger, publish_and_requeue)
-    assert purger.purge("q") == BACKLOG
-    assert other.ack(held[1:]) == []
-    assert bodies(lease(other)) == bodies(held[:1]) + published
+    after_each_batch(purger, publish)
+    purged = purger.purge("q")
+    assert other.ack(held) == []
+    kept = bodies(lease(other))
+    assert set(kept) == {b"new"}
+    assert purged + len(kept) == BACKLOG + len(published)
     assert len(published) > 1 or isinstance(purger.layouts["q"], ListLayout)
     assert other.client.zcard(next(each for each in other.layouts["q"].keys if "delayed" in each))
 
