@@ -61,8 +61,10 @@ class OverdueSchedules:
         try:
             with suppress(APIError, TimeoutError):  # during a leader election, or a deletion
                 for subject in await self._candidates(stream):
-                    if not await self._restart(stream, subject):
-                        taken += await self._lease(queue, subject)
+                    if await self._restart(stream, subject):
+                        continue
+                    if leased := await self._lease(queue, subject):
+                        taken += leased
                         break
         except PermissionDenied as error:
             stream.next_schedule_check = math.inf

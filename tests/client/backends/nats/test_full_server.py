@@ -124,6 +124,16 @@ def test_a_leased_schedule_is_not_restarted(open_driver, plain_client):
     assert bodies(drain([other], plain_client)) == [b"job"]
 
 
+def test_a_leased_schedule_does_not_hold_up_the_others(open_driver):
+    driver, other = open_driver(), open_driver()
+    declare(driver)
+    driver.put([outgoing(b"1", delay=DELAY), outgoing(b"2", delay=DELAY)])
+    fill(driver)
+    wait_until_overdue()
+    held = wait_until(lambda: driver.lease([("q", 1)], 0))
+    assert sorted(bodies(held + wait_until(lambda: lease(other)))) == [b"1", b"2"]
+
+
 def test_schedules_that_are_not_due_are_left_alone(open_driver, plain_client):
     driver = open_driver()
     declare(driver)
