@@ -94,6 +94,11 @@ class BackendDialect(Dialect):
             if not isinstance(error.__cause__ and error.__cause__.__cause__, BackendFull):
                 raise
 
+    async def declare_crash_queue(self, name: str) -> None:
+        """Declare the queue of crash records, without which jobs still run on a full backend."""
+        self._backend._inner.mark_optional(name)
+        await super().declare_crash_queue(name)
+
     def is_missing(self, queue: str) -> bool:
         """Return whether a consumer is waiting for its queue to be provisioned."""
         return self._backend.is_missing(queue)

@@ -190,6 +190,8 @@ def test_a_new_consumer_drains_a_full_server(server, options, queue, consume):
         pytest.skip(reason)
     with connect(server, options) as connection:
         publish(connection, queue, "1", "2", "3")
+        # A worker records the start of a redelivered job, in a queue that does not exist yet.
+        connection.SimpleQueue(queue).get(timeout=TIMEOUT).requeue()
     with server.failing("full"):
         assert consume(server, options, queue, 3) == ["1", "2", "3"]
     wait_until(lambda: count_messages(server, options, queue) == 0)
