@@ -2,7 +2,7 @@
 
 import pytest
 
-from minibroker_client.backends.core.calls import MAX_WARNINGS
+from minibroker_client.backends.core.channel import MAX_UNDECLARED_WARNINGS
 
 
 def publish(client, queue, exchange="", mandatory=False, timeout=None, **properties):
@@ -40,6 +40,6 @@ def test_a_publish_that_is_no_likely_mistake_causes_no_warning(
 
 
 def test_the_number_of_warnings_is_limited(client, caplog):
-    for number in range(MAX_WARNINGS + 1):
+    for number in range(MAX_UNDECLARED_WARNINGS + 1):
         publish(client, f"q{number}")
-    assert len(caplog.messages) == MAX_WARNINGS
+    assert len(caplog.messages) == MAX_UNDECLARED_WARNINGS

@@ -16,7 +16,6 @@ from .driver import BackendFull, Driver, DriverError, QueueForbidden, QueueMissi
 
 T = TypeVar("T")
 logger = logging.getLogger("minibroker_client.remote.remote_connection")
-MAX_WARNINGS = 100
 
 
 class Phase(Enum):
@@ -88,9 +87,9 @@ class DriverCalls:
             self.phase = Phase.ENDED
             self.driver.close()
 
-    def warn_once(self, text: str) -> None:
-        """Log a warning, unless this connection has logged it or too many others."""
-        if text not in self._warnings and len(self._warnings) < MAX_WARNINGS:
+    def warn_once(self, text: str, limit: int | None = None) -> None:
+        """Log a warning, unless this connection has already logged it, or `limit` others."""
+        if text not in self._warnings and (limit is None or len(self._warnings) < limit):
             self._warnings.add(text)
             logger.warning("%s", text)
 

@@ -45,6 +45,7 @@ NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published
 NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
 PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
 """The exchange, routing key, body, properties and `mandatory` flag of a publish."""
+MAX_UNDECLARED_WARNINGS = 100
 
 
 class LastTimedPublish(threading.local):
@@ -274,7 +275,8 @@ class RemoteChannel(MemoryChannel):
         if queue and not (message.exchange or is_reply or self.remote.topology.routes(message)):
             self.remote.calls.warn_once(
                 f"dropped a message for queue {queue!r}, which is not declared. Declare it before "
-                f"publishing, for example with declare=[Queue({queue!r})]"
+                f"publishing, for example with declare=[Queue({queue!r})]",
+                MAX_UNDECLARED_WARNINGS,
             )
 
     def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
