@@ -293,13 +293,14 @@ def topic_matcher(topic_filter: str) -> Callable[[str], object]:
     It allows for dialects, because the other messages are deleted. RabbitMQ reads `.` as `/` and
     `*` as `+`, and EMQX removes a first level such as `$queue`.
     """
-    levels = [
-        "/[^/]*" if level in {"+", "*"} else "(/.*)?" if level == "#" else f"/{re.escape(level)}"
-        for level in topic_filter.split("/")
-    ]
+    levels = []
+    for separator, level in re.findall("([./])([^./]*)", f"/{topic_filter}"):
+        start = "[./]" if separator == "." else "/"
+        text = "[^/]*" if level in {"+", "*"} else re.escape(level)
+        levels.append(f"({start}.*)?" if level == "#" else start + text)
     if topic_filter.startswith("$"):
         levels[0] = f"({levels[0]})?"
-    pattern = re.compile("".join(levels).replace(r"\.", "[./]"), re.DOTALL)
+    pattern = re.compile("".join(levels), re.DOTALL)
     return lambda topic: pattern.fullmatch(f"/{topic}")
 
 

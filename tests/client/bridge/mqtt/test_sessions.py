@@ -123,6 +123,8 @@ def test_a_session_on_minibroker_forwards_a_topic_that_the_server_has_rewritten(
         ("+/(a)", ["/(a)", "b/(a)"], ["b/a"]),
         ("$SYS/a", ["$SYS/a"], ["$SYS/b"]),
         ("a.b/*", ["a.b/*", "a/b/c"], ["axb/c"]),  # RabbitMQ
+        ("a.*", ["a/b", "a.*"], ["a", "b/c"]),  # RabbitMQ and MiniBroker
+        ("a.*.c/#", ["a/b/c", "a/b/c/d"], ["a/b/d"]),
         ("$queue/a", ["a"], ["b"]),  # EMQX
     ],
 )
