@@ -18,6 +18,7 @@ from minibroker_client.lifecycle.publishes import (
     Outcome,
     PublishTracker,
     can_detect_unroutable,
+    may_be_delayed,
     outcome_of,
 )
 from minibroker_client.transport.base import Listener, TransportChannel
@@ -87,6 +88,7 @@ class Target:
         """Exchanges that have accepted a message."""
         self._in_flight: dict[int, Route] = {}
         """The routes of the messages whose outcome has not been counted, by sequence number."""
+        self._exchanges: dict[str, spec.ExchangeDeclare] = {}
         self.names: dict[str, str] = {}
         """Maps each server-named queue in the trace to its new name on the target broker."""
         self._capabilities = connection.capabilities
@@ -140,7 +142,7 @@ class Target:
         body = event.body if event.body is not None else bytes(event.size)
         channel = self._channel
         mandatory = event.mandatory and can_detect_unroutable(
-            self._capabilities, event.exchange, event.properties.headers
+            self._capabilities, event.exchange, event.properties.headers, self._may_delay
         )
         try:
             properties = channel.properties(values)
@@ -148,6 +150,9 @@ class Target:
         except (TypeError, ValueError, OSError) as error:
             raise UnencodableMessage(f"cannot encode the properties: {error}") from error
         return channel.publish(event.exchange, key, body, properties, mandatory)
+
+    def _may_delay(self, exchange: str) -> bool:
+        return may_be_delayed(exchange, self._exchanges)
 
     def _queue_name(self, queue: str) -> str:
         return self.names.get(queue, queue)
@@ -222,6 +227,7 @@ class Target:
             event.exchange, event.type, False, *flags, arguments=event.arguments
         )
         self._call(f"exchange {event.exchange!r}", method)
+        self._exchanges[event.exchange] = method
 
     def _declare_queue(self, event: QueueDeclared) -> None:
         name = "" if event.server_named else event.queue

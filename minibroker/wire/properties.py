@@ -40,6 +40,7 @@ message's offset.
 """
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"
 """The `reply_to` value that requests RabbitMQ's direct reply-to for the publishing channel."""
+DELAYED_EXCHANGE = "x-delayed-message"
 X_DELAY = "x-delay"
 MAX_DELAY = 2**32 - 1
 """The maximum `x-delay` of RabbitMQ's plugin, in milliseconds. A longer delay is ignored."""

@@ -88,7 +88,7 @@ def test_the_api_rejects_an_unknown_component_and_a_shovel_without_settings(api)
     assert api("PUT", "/parameters/shovel/%2F/s", {"value": None}).status == 400
 
 
-def test_a_federation_policy_applies_its_other_keys_and_its_links_are_failed(broker, api):
+def test_a_federation_policy_applies_its_counters_and_its_links_are_failed(broker, api):
     api("PUT", "/queues/%2F/jobs", {"durable": True})
     warning = api("PUT", "/policies/%2F/federate", POLICY).headers["minibroker-warning"]
     assert broker.vhosts["/"].queues["jobs"].settings.max_length == 3

@@ -6,16 +6,20 @@ passively, which requires no permission.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
 from minibroker.wire.amqp.spec import ExchangeDeclare, MethodRecord, QueueBind, QueueDeclare
 
-from ..exceptions import NotFound
+from ..exceptions import AccessRefused, NotFound, PreconditionFailed
+from ..support.reply_texts import names_delayed_exchange
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from ..transport.property_records import to_field_table
 from .link import SIDES, BridgeLink, sides_to_declare
+
+logger = logging.getLogger("minibroker_client.bridge")
 
 
 def with_directory_defaults(link: BridgeLink) -> BridgeLink:
@@ -43,6 +47,27 @@ def declare(connection: TransportConnection, link: BridgeLink, side: str) -> Non
             for key in [keys] if isinstance(keys, str) else keys:
                 channel.call(QueueBind(link.queue, exchange, key))
             channel.close()
+
+
+def may_be_delayed_exchange(connection: TransportConnection, exchange: str, link_name: str) -> bool:
+    """Return whether an exchange is a delayed message exchange, or its type cannot be checked.
+
+    AMQP has no query for the type, but the error for a conflicting declaration names it.
+    """
+    channel = connection.channel(Listener())
+    channel.call(ExchangeDeclare(exchange, passive=True))  # never create it
+    try:
+        channel.call(ExchangeDeclare(exchange, "topic", durable=True))
+    except PreconditionFailed as error:
+        return names_delayed_exchange(error)
+    except AccessRefused:
+        logger.warning(
+            "bridge %s: cannot check the type of exchange %r without the configure permission, so "
+            "an unroutable message with an x-delay header is not detected", link_name, exchange,
+        )  # fmt: skip
+        return True
+    channel.close()
+    return False
 
 
 def _declare_target(connection: TransportConnection, link: BridgeLink) -> None:

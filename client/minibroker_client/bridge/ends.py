@@ -29,7 +29,7 @@ from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
 from ..transport.property_records import to_field_table
-from .declaring import declare
+from .declaring import declare, may_be_delayed_exchange
 from .extensions import Abortable, BridgeSource, NackReasons, SendBudget, extension_of
 from .link import BridgeLink
 from .locations import parameters_of
@@ -463,6 +463,8 @@ class TargetEnd(End):
         self._returns: deque[Returned] = deque()
         """The returned messages that are not matched yet. Any reading thread may append to it."""
         self._capabilities = self.connection.capabilities
+        self._is_delayed: bool | None = None
+        """Whether the exchange may delay messages, or `None` if that has not been checked yet."""
         self._probed_at = 0.0
         self.round_trip_time = 0.0
         """The duration of one small request, in seconds, measured when the channel was opened."""
@@ -470,7 +472,7 @@ class TargetEnd(End):
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         # Report returns immediately: a confirm that has been read is acted on even if the
         # connection is never drained again.
-        self._returns = deque()
+        self._returns, self._is_delayed = deque(), None
         self._capabilities = self.connection.capabilities  # failover may have changed the transport
         channel = transport.channel(Listener(self._returns.append, at_once=True))
         if self._exchange:
@@ -565,7 +567,9 @@ class TargetEnd(End):
         try:
             properties = channel.properties(outgoing.values)
             exchange, headers = self._exchange, outgoing.values.get("headers")
-            mandatory = can_detect_unroutable(self._capabilities, exchange, headers)
+            mandatory = can_detect_unroutable(
+                self._capabilities, exchange, headers, self._may_delay
+            )
             message = exchange, outgoing.routing_key, outgoing.body, properties, mandatory
             try:
                 outgoing.number = channel.publish(*message, 0)
@@ -581,6 +585,11 @@ class TargetEnd(End):
         except (TypeError, ValueError, OverflowError) as error:
             outgoing.number = 0
             raise UnfitMessage(str(error)) from error
+
+    def _may_delay(self, exchange: str) -> bool:
+        if self._is_delayed is None:
+            self._is_delayed = may_be_delayed_exchange(self.transport, exchange, self._link.name)
+        return self._is_delayed
 
     def _publish_when_unblocked(self, message: tuple[str, str, bytes, PropertyValues, bool]) -> int:
         socket = as_socket_channel(self.channel)

@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from threading import RLock
 from typing import Any, Literal, TypeAlias
 
-from minibroker.wire.properties import has_delay
+from minibroker.wire.amqp.spec import ExchangeDeclare
+from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
 
 from ..exceptions import MessageNacked, RecoverableConnectionError
 from ..transport.base import Capabilities, PropertyValues, Returned
@@ -44,16 +45,27 @@ Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "refused", "unkn
 
 
 def can_detect_unroutable(
-    capabilities: Capabilities, exchange: str, headers: Mapping[str, Any] | None
+    capabilities: Capabilities,
+    exchange: str,
+    headers: Mapping[str, Any] | None,
+    may_delay: Callable[[str], bool],
 ) -> bool:
     """Return whether to set `mandatory`, because a return would prove that no queue has a message.
 
-    RabbitMQ's plugin returns each message that it delays, and still delivers it. A client cannot
-    query whether an exchange is, or is bound to, one of the plugin's.
+    RabbitMQ's plugin returns each message that it delays, and still delivers it. `may_delay`
+    is called only for a message with a delay, and returns whether the plugin may hold it.
     """
-    if headers and exchange and not capabilities.delay and has_delay(headers):
+    has_plugin_delay = headers and exchange and not capabilities.delay and has_delay(headers)
+    if has_plugin_delay and may_delay(exchange):
         return False
     return capabilities.returns
+
+
+def may_be_delayed(exchange: str, declared: Mapping[str, ExchangeDeclare]) -> bool:
+    """Return whether an exchange is not among the declared ones, or may lead to a delayed one."""
+    return exchange not in declared or any(
+        each.type == DELAYED_EXCHANGE for each in list(declared.values())
+    )
 
 
 def outcome_of(answer: bool | Exception | None, is_returned: bool) -> Outcome:

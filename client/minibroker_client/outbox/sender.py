@@ -27,6 +27,7 @@ from ..lifecycle.publishes import (
     MandatoryPublishes,
     PublishTracker,
     can_detect_unroutable,
+    may_be_delayed,
     outcome_of,
 )
 from ..lifecycle.steps import ChannelIO, as_socket_channel, resolve
@@ -248,7 +249,11 @@ class Sender:
         if message.mandatory or not self.store.is_durable:
             return message.mandatory
         headers = message.properties.get("headers")
-        return can_detect_unroutable(self._host.capabilities, message.exchange, headers)
+        capabilities = self._host.capabilities
+        return can_detect_unroutable(capabilities, message.exchange, headers, self._may_delay)
+
+    def _may_delay(self, exchange: str) -> bool:
+        return may_be_delayed(exchange, self.lifecycle.topology.exchanges)
 
     # -- Confirms
 

@@ -1,8 +1,10 @@
-"""The two conditions that RabbitMQ distinguishes only by its reply text, not by its reply code."""
+"""The conditions that RabbitMQ distinguishes only by its reply text, not by its reply code."""
 
 from __future__ import annotations
 
-from ..exceptions import AccessRefused, NotFound
+from minibroker.wire.properties import DELAYED_EXCHANGE
+
+from ..exceptions import AccessRefused, NotFound, PreconditionFailed
 
 _MISSING_QUEUE = "NOT_FOUND - no "
 _UNAVAILABLE_QUEUE = (
@@ -17,6 +19,11 @@ def is_queue_unavailable(error: BaseException | None) -> bool:
         and not error.reply_text.startswith(_MISSING_QUEUE)  # the queue's name could match
         and any(text in error.reply_text for text in _UNAVAILABLE_QUEUE)
     )
+
+
+def names_delayed_exchange(error: PreconditionFailed) -> bool:
+    """Return whether a conflicting declaration has found a delayed message exchange."""
+    return DELAYED_EXCHANGE in error.reply_text.rpartition("but current is")[2]
 
 
 def is_topic_refused(error: BaseException | None) -> bool:

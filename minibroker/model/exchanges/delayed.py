@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import InternalError
-from ...wire.properties import X_DELAY, Properties, has_delay, parse_delay
+from ...wire.properties import DELAYED_EXCHANGE, X_DELAY, Properties, has_delay, parse_delay
 from ..journal import COPY_RETRY_DELAY, has_space_to_copy
 from ..message import Message, copy_message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
@@ -37,7 +37,7 @@ class DelayedExchange(Exchange):
         "vhost",
     )
 
-    type: ClassVar[str] = "x-delayed-message"
+    type: ClassVar[str] = DELAYED_EXCHANGE
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost, inner: Exchange) -> None:
         super().__init__(declaration, vhost)

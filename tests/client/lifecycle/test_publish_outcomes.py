@@ -8,7 +8,10 @@ from minibroker.wire.properties import Properties
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
+from ...cli.test_replayed_messages import topology
+from ...cli.traces import exchange as declared_exchange
 from ...cli.traces import published
+from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT, wait_until
 
 HOUR = 3_600_000
@@ -17,6 +20,8 @@ HOUR = 3_600_000
 def through_outbox(url, exchange, headers, directory):
     """Send one message with the key `nowhere`, and return whether it was reported as unroutable."""
     with Connection(url, transport_options={"buffer": {"directory": directory}}) as connection:
+        if exchange == "plain":
+            connection.channel().declare_exchange(exchange, "direct")
         connection.Producer().publish(1, exchange=exchange, routing_key="nowhere", headers=headers)
         connection.wait_for_confirms(TIMEOUT)
         return bool(connection.buffer.refused)
@@ -35,6 +40,8 @@ def through_replay(url, exchange, headers, _directory):
     properties = Properties(headers=headers)
     message = published(exchange, "nowhere", properties=properties, mandatory=True)
     with Targets(url) as targets:
+        if exchange == "plain":
+            targets.declare(topology(declared_exchange(exchange, "direct")))
         targets.publish(message)
         targets.wait_for_confirms()
         return bool(targets.counts.returned)
@@ -49,6 +56,7 @@ def through_replay(url, exchange, headers, _directory):
         ("RabbitMQ", "later", -HOUR, True),  # as a consumer receives a message that was delayed
         ("RabbitMQ", "later", 0, True),
         ("RabbitMQ", "", HOUR, True),
+        ("RabbitMQ", "plain", HOUR, True),
         ("MiniBroker", "amq.direct", HOUR, True),
     ],
 )
@@ -62,5 +70,25 @@ def test_a_delayed_message_is_unroutable_only_if_no_exchange_holds_it(
         channel.declare_exchange(
             "later", "x-delayed-message", arguments={"x-delayed-type": "topic"}
         )
+        channel.declare_exchange("plain", "direct")
         url = server.url if target == "RabbitMQ" else server.native_url
         assert send(url, exchange, {"x-delay": delay}, tmp_path) == is_unroutable
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("exchange", ["amq.direct", "amq.topic"])
+def test_a_bridge_recognizes_an_ordinary_exchange_of_a_real_server(exchange):
+    assert through_bridge(shared_server("rabbitmq").url, exchange, {"x-delay": HOUR}, None)
+
+
+def test_a_bridge_that_may_not_check_the_exchange_warns_and_forwards_once(monkeypatch, caplog):
+    monkeypatch.setattr("minibroker.model.channel.HELD", object())
+    with Broker() as broker, broker.listen(port=0) as server:
+        arguments = {"x-delayed-type": "topic"}
+        broker.connect().channel().declare_exchange(
+            "later", "x-delayed-message", arguments=arguments
+        )
+        broker.add_user("guest", "guest")
+        broker.set_permissions("guest", "/", configure="", write=".*", read="")
+        assert not through_bridge(server.url, "later", {"x-delay": HOUR}, None)
+    assert caplog.text.count("without the configure permission") == 1
