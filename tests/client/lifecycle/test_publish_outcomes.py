@@ -33,7 +33,9 @@ def through_bridge(url, exchange, headers, _directory):
         link = BridgeLink(name="up", source=source, queue="nowhere", target=url, exchange=exchange)
         with Bridge(link) as bridge:
             wait_until(lambda: (health := bridge.health()["up"]).forwarded or health.errors)
-            return "unroutable" in (bridge.health()["up"].last_error or "")
+            error = bridge.health()["up"].last_error
+    assert error is None or "unroutable" in error
+    return error is not None
 
 
 def through_replay(url, exchange, headers, _directory):
@@ -88,7 +90,7 @@ def test_a_bridge_that_may_not_check_the_exchange_warns_and_forwards_once(monkey
         broker.connect().channel().declare_exchange(
             "later", "x-delayed-message", arguments=arguments
         )
-        broker.add_user("guest", "guest")
+        broker.add_user("guest", password="guest")
         broker.set_permissions("guest", "/", configure="", write=".*", read="")
         assert not through_bridge(server.url, "later", {"x-delay": HOUR}, None)
     assert caplog.text.count("without the configure permission") == 1
