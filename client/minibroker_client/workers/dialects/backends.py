@@ -129,11 +129,7 @@ class BackendDialect(Dialect):
     ) -> None:
         """Publish messages with the backend's own delay, which is in whole seconds."""
         headers = {DELAY_HEADER: math.ceil(outgoing.delay / 1000)}
-        try:
-            await self._pool.send_batch(outgoing.queue, messages, headers=headers)
-        except MessageNacked as error:
-            error.add_note("A delay must be shorter than the retention period of the queue.")
-            raise
+        await self._pool.send_batch(outgoing.queue, messages, headers=headers)
 
     async def declare_reply_queue(self, name: str) -> None:
         """Declare an exclusive queue, which a backend restores even without a registry."""
