@@ -239,8 +239,8 @@ class Connection:
         )
         # A password function may fetch a token over the network.
         address = await asyncio.to_thread(build) if callable(parameters.password) else build()
-        self._shell = await open_shell(address, self._dispatch, self._on_lost)
-        await self._lifecycle.establish(self._shell, self._loop.time())
+        shell = self._shell = await open_shell(address, self._dispatch, self._on_lost)
+        await shell.start_consumers(self._lifecycle.establish(shell, self._loop.time()))
 
     async def _available(self) -> None:
         """With `recover`, wait until a lost connection is restored, or raise why it won't be."""

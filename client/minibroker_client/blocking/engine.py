@@ -154,12 +154,15 @@ class Engine:
             outage = self.outage(retry, now)
             if self._scope.end is not None:
                 outage.end = min(outage.end, max(self._scope.end, now + MIN_ATTEMPT_TIMEOUT))
-            self._run(outage, wrap_errors=wrap_errors)
+            self._run(self._attempt, outage, wrap_errors=wrap_errors)
 
-    def _run(self, outage: Outage, deadline: float = inf, wrap_errors: bool = True) -> bool:
+    def _run(
+        self, attempt: Callable[[Lifecycle, float | None], None], outage: Outage,
+        deadline: float = inf, wrap_errors: bool = True,
+    ) -> bool:  # fmt: skip
         connection, lifecycle = self.connection, self.call_lifecycle()
         connector = Connector(
-            partial(self._attempt, lifecycle), self.temporary_errors, lifecycle.raise_if_closed,
+            partial(attempt, lifecycle), self.temporary_errors, lifecycle.raise_if_closed,
             connection.sleep, connection.monotonic,
         )  # fmt: skip
         try:
@@ -377,7 +380,7 @@ class Engine:
             part = self.recovery(retry, now())
             part.end = min(whole.end, deadline)
         try:
-            if not self._run(part, deadline):
+            if not self._run(partial(self._attempt_recovery, whole), part, deadline):
                 return OperationalError(part.reason)
         except OperationalError as error:
             if part.end <= now() < whole.end:
@@ -386,6 +389,16 @@ class Engine:
             raise
         self._outage = None
         return None
+
+    def _attempt_recovery(self, whole: Outage, lifecycle: Lifecycle, timeout: float | None) -> None:
+        """Make an attempt. On a backend, the outage lasts until the consumers have fetched."""
+        self._attempt(lifecycle, timeout)
+        if check := getattr(lifecycle.transport, "check_consumers", None):
+            try:
+                check()
+            except self.temporary_errors:
+                self._outage = whole
+                raise
 
     # -- Closing
 

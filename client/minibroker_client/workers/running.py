@@ -55,7 +55,8 @@ class WorkerRun:
     def healthy(self) -> bool:
         """Whether the worker is connected to all of its queues, and can run handlers."""
         is_connected = all(each.is_ready for each in self._subscriptions)
-        return is_connected and self._executor.healthy and not self.is_stopping
+        is_changing = self._consumers.is_starting or self.is_stopping
+        return is_connected and self._executor.healthy and not is_changing
 
     @property
     def has_leftovers(self) -> bool:

@@ -184,6 +184,11 @@ class Sessions:
         connector = Connector(connect_and_attempt, errors, lambda: None, asyncio.sleep, now)
         await reconnect(connector, Outage(retry, now(), uncounted_errors=uncounted))
 
+    async def before_reconnect(self) -> None:
+        """Pause once after a consumer was lost, if the dialect requires it."""
+        if self._current is not None:
+            await self._current.dialect.before_reconnect()
+
     async def _open(self, limit: float | None, seconds: float | None) -> Session:
         """Return the open session, or make one attempt of `limit` seconds to open a new one."""
         await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
@@ -204,8 +209,6 @@ class Sessions:
         if lost and lost.was_outage:
             self._last_outage = time.time()
         await self.close()
-        if lost:
-            await lost.dialect.before_reconnect()
         try:
             return Session(await connect_within(self._connect, seconds), self._last_outage)
         except TRANSPORT_ERRORS:

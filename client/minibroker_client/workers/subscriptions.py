@@ -130,12 +130,16 @@ class Consumers:
         """The seconds within which all URLs should be tried, if a caller is waiting."""
         self.is_final = False
         """Whether lost consumers stay lost, because the process is exiting."""
+        self.is_starting = False
+        """Whether `start` is running. A consumer may then exist, but fail at its first fetch."""
         self._sessions = sessions
         self._is_restoring = False
 
     async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
         """Connect and start the missing consumers, retrying after the given errors."""
+        self.is_starting = True
         await self._sessions.retry(self._attempt, retry_on, self._on_failed_attempt, self.timeout)
+        self.is_starting = False
         if self.error or self._is_restoring:
             logger.warning("connected, and consuming from %s", _describe(self.subscriptions))
         self.error = None
@@ -150,6 +154,7 @@ class Consumers:
                 return
             reason = done.pop().result()
             logger.warning("lost the consumer of %s: %s", _describe(self._missing()), reason)
+            await self._sessions.before_reconnect()
             await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
 
     def _missing(self) -> list[Subscription]:
@@ -157,6 +162,15 @@ class Consumers:
 
     async def _attempt(self, session: Session) -> None:
         session.on_consuming()
+        shell = session.connection._shell
+        try:
+            await shell.start_consumers(self._start_missing(session), self._is_restoring)
+        except TRANSPORT_ERRORS:
+            # If only the first fetch has failed, the worker has started and `keep_alive` retries.
+            if self._is_restoring or not all(each.lost for each in self.subscriptions):
+                raise
+
+    async def _start_missing(self, session: Session) -> None:
         if self._is_restoring:  # a queue that cannot be restored must not delay the others
             starts = [each.start(session) for each in self._missing()]
             for error in filter(None, await asyncio.gather(*starts, return_exceptions=True)):

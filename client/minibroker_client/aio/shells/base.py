@@ -59,6 +59,10 @@ class Shell(ConnectionIO, Protocol[C]):
         """Open a channel."""
         ...
 
+    async def start_consumers(self, start: Awaitable[object], is_recovery: bool = True) -> None:
+        """Await a step that starts consumers. On a backend, also raise if they cannot fetch."""
+        await start
+
     def on_channel_closed(self) -> None:
         """Fail the waits for confirms on a channel that the application has closed.
 

@@ -190,6 +190,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self._failures: deque[Exception] = deque()
         """The errors of acks, nacks and rejects that `dispatch` has not raised yet."""
         self._fetch_thread: threading.Thread | None = None
+        self._is_starting_consumers = False
         self._may_lease = threading.Event()
         self._may_lease.set()
 
@@ -300,8 +301,19 @@ class ThreadedShell(Shell[ThreadedChannel]):
 
     # -- Events
 
+    async def start_consumers(self, start: Awaitable[object], is_recovery: bool = True) -> None:
+        """Await a step that starts consumers, and make their first fetch, which may raise."""
+        self._is_starting_consumers = True
+        try:
+            await start
+            if self._fetch_thread is None:
+                await self.call(partial(self._inner.check_consumers, is_recovery))
+        finally:
+            self._is_starting_consumers = False
+            self._start_fetching()
+
     def _start_fetching(self) -> None:
-        if self._fetch_thread is None and self._inner.has_consumers:
+        if not (self._fetch_thread or self._is_starting_consumers) and self._inner.has_consumers:
             self._fetch_thread = threading.Thread(
                 target=self._fetch_until_closed, name="minibroker-leasing", daemon=True
             )

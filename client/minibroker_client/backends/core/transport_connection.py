@@ -13,6 +13,7 @@ from ...transport.model_connection import ModelConnection
 from .channel import RemoteChannel
 from .connection import RemoteConnection
 from .deadlines import TimedCalls, TimedReader
+from .fetch_plan import BRIEF_WAIT
 from .missing_queues import MissingQueues
 from .topology import DRAINING, entity_key, marker_key
 
@@ -56,6 +57,14 @@ class RemoteTransportConnection(ModelConnection):
             self.remote.fetcher.fetch(wait)
         except MiniBrokerError as error:
             raise self.handle_error(error, "") from error
+
+    def check_consumers(self, is_recovery: bool = True) -> None:
+        """Fetch once. A backend sees no consumers, so only a fetch shows whether they can work.
+
+        A recovery also blocks briefly, because Redis requires another permission for that.
+        """
+        if self.has_consumers:
+            self.fetch(2 * BRIEF_WAIT if is_recovery else BRIEF_WAIT)
 
     def is_missing(self, queue: str) -> bool:
         """Return whether a consumed queue is known to be missing in the backend. Does not block."""

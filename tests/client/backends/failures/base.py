@@ -67,6 +67,10 @@ class FaultyServer:
         """Revoke the user's permission to store messages."""
         raise NotImplementedError
 
+    def forbidden_consuming(self, options):
+        """Revoke the user's permission to fetch messages, but not to connect and declare."""
+        raise NotImplementedError
+
     def full(self):
         """Reject new messages for lack of space."""
         raise NotImplementedError

@@ -66,6 +66,9 @@ class FaultyMongoDB(FaultyServer):
     def missing_permission(self):
         return self._changed_user({"roles": [{"role": "read", "db": "jobs"}]}, {"roles": ROLES})
 
+    def forbidden_consuming(self, options):
+        return self.missing_permission()
+
     @contextmanager
     def full(self):
         """Block writes, as Atlas does when a dedicated cluster's disk is nearly full."""

@@ -49,6 +49,9 @@ class FaultyNats(FaultyServer):
     def missing_permission(self):
         return self._changed(permissions={"publish": {"allow": ["$JS.>", "$KV.>"]}})
 
+    def forbidden_consuming(self, options):
+        return self._changed(permissions={"publish": {"deny": ["$JS.API.CONSUMER.MSG.>"]}})
+
     @contextmanager
     def full(self):
         """Fill the account so far beyond its limit that draining a queue makes no room."""

@@ -49,6 +49,9 @@ class FaultyRedis(FaultyServer):
     def missing_permission(self):
         return self._changed_user("-xadd", "+xadd")
 
+    def forbidden_consuming(self, options):
+        return self._changed_user("-xreadgroup", "+xreadgroup")
+
     @contextmanager
     def full(self):
         self._admin.config_set("maxmemory", 1)

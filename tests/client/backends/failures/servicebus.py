@@ -42,9 +42,16 @@ class FaultyServiceBus(FaultyServer):
     def expired_credentials(self):
         return self._changed_key("expired")
 
-    @contextmanager
     def missing_permission(self):
-        self._server.add_key(KEY, {"": ["Listen"]})
+        return self._changed_rights({"": ["Listen"]})
+
+    def forbidden_consuming(self, options):
+        own = [f"{options['prefix']}-minibroker-{name}" for name in ("facts", "clients")]
+        return self._changed_rights({"": ["Send"], **{name: ["Manage"] for name in own}})
+
+    @contextmanager
+    def _changed_rights(self, rights):
+        self._server.add_key(KEY, rights)
         try:
             yield
         finally:

@@ -54,9 +54,17 @@ class FaultySQS(FaultyServer):
     def expired_credentials(self):
         return self._changed_key("expired")
 
-    @contextmanager
     def missing_permission(self):
-        self._server.set_policy(KEY, {"*": [each for each in ACTIONS if each != "sqs:SendMessage"]})
+        return self._changed_policy({"*": set(ACTIONS) - {"sqs:SendMessage"}})
+
+    def forbidden_consuming(self, options):
+        """Leave the client's own queues readable, because it reads its declarations from one."""
+        others = set(ACTIONS) - {"sqs:ReceiveMessage"}
+        return self._changed_policy({"*minibroker-*": ACTIONS, "*": others})
+
+    @contextmanager
+    def _changed_policy(self, policy):
+        self._server.set_policy(KEY, {name: sorted(each) for name, each in policy.items()})
         try:
             yield
         finally:

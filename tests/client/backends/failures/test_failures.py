@@ -1,5 +1,6 @@
 """One table of failures, and the promises that every backend keeps in each of them."""
 
+import asyncio
 import json
 import re
 import subprocess
@@ -11,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client import Connection, Queue, RpcClient, Worker, aio
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.unsettled import LOSSES_BEFORE_SUSPECT
 from minibroker_client.exceptions import MiniBrokerClientError, NotFound
@@ -23,6 +24,7 @@ from .base import FAILURES, HOST
 pytestmark = pytest.mark.integration
 ERRORS = (MiniBrokerClientError, OSError)
 DELAY = 1
+DELAYS = [0.001, 0.002, 0.003]
 CONSUMER = """
 import json, sys
 from minibroker_client import Connection
@@ -182,6 +184,55 @@ def test_a_failed_dns_lookup_is_retried(server, options, queue):
             assert not server.resolver.is_failing
             publish(connection, queue, "after")
     assert drain(server, options, queue, 1) == ["after"]
+
+
+def run_worker(server, options, queue, done, failed):
+    worker = worker_for(server, options, queue, done)
+    with worker:
+        wait_until(lambda: worker.healthy)
+        assert len(failed) == len(DELAYS), "the worker was healthy during the failure"
+        wait_until(lambda: done)
+
+
+def run_blocking(server, options, queue, done, failed):
+    with (
+        closing(Connection(server.url, transport_options=options | {"recover": True})) as client,
+        client.Consumer(Queue(queue), on_message=lambda each: done.append(each.payload)),
+    ):
+        client.drain_events(timeout=TIMEOUT)
+
+
+def run_asyncio(server, options, queue, done, failed):
+    async def consume():
+        async with aio.connect(server.url, transport_options=options, recover=True) as connection:
+            channel = await connection.channel()
+            await channel.consume(queue, lambda each: done.append(each.payload))
+            await asyncio.to_thread(wait_until, lambda: done)
+
+    asyncio.run(consume())
+
+
+@pytest.mark.parametrize("run", [run_worker, run_blocking, run_asyncio])
+def test_a_consumer_that_may_not_fetch_reconnects_with_growing_delays(
+    server, options, queue, run, monkeypatch
+):
+    monkeypatch.setattr("minibroker_client.workers.dialects.backends.RETRY_INTERVAL", 0)
+    with worker_for(server, options, queue, []):
+        pass  # declares the worker's queues
+    with connect(server, options) as connection:
+        publish(connection, queue, "job")
+    done, delays = [], []
+    with ExitStack() as outage:
+        outage.enter_context(server.forbidden_consuming(options))
+
+        def errback(error, delay):
+            delays.append(delay)
+            if len(delays) == len(DELAYS):
+                outage.close()
+
+        retry = {"interval_start": DELAYS[0], "interval_step": DELAYS[0], "errback": errback}
+        run(server, options | retry, queue, done, delays)
+    assert (delays, done) == (pytest.approx(DELAYS), ["job"])
 
 
 @pytest.mark.parametrize("consume", [drain, drain_with_worker])
