@@ -37,7 +37,7 @@ def report(area: str, patterns: list[str]) -> Iterator[str]:
     mutants, _ = collect_source_file_mutation_data(mutant_names=patterns)
     for pattern in patterns:
         if not any(fnmatch(name, pattern) for _, name, _ in mutants):
-            sys.exit(f"no mutant matches {pattern}; mutmut skips decorated functions")
+            yield f"{pattern}: no mutants; the function is decorated, or has nothing to change"
     for file, name, code in mutants:
         if code != CAUGHT:
             verdict = {SURVIVED: "survived", NOT_COVERED: "no test calls the function"}
