@@ -177,6 +177,14 @@ def test_a_message_passed_to_on_return_leaves_the_buffer(start, endpoint, store)
 
 
 @ONE_TRANSPORT
+def test_a_message_that_is_not_mandatory_stays_in_the_outbox_despite_on_return(start):
+    program, returned = start(), []
+    program.channel.on_return(returned.append)
+    program.channel.publish("", "nowhere", b"x")
+    assert (program.flush(), returned) == (1, [])
+
+
+@ONE_TRANSPORT
 def test_waiting_for_confirms_times_out_and_retains_the_messages(start, endpoint):
     endpoint.go_down()
     program = start()

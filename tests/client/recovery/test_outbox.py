@@ -9,8 +9,11 @@ import shutil
 import subprocess
 import sys
 import threading
+from contextlib import closing
+from copy import copy
 from functools import partial, partialmethod
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -26,8 +29,9 @@ from minibroker_client.exceptions import (
     OperationalError,
     PreconditionFailed,
 )
+from minibroker_client.outbox.expiry import Clock, with_remaining_ttl
 from minibroker_client.outbox.sender import Sender
-from minibroker_client.outbox.spool import DECLARATIONS
+from minibroker_client.outbox.spool import DECLARATIONS, Spool, StoredMessage
 from minibroker_client.transport.model_channel import MemoryChannel
 
 from ...support.counting import calls
@@ -273,6 +277,17 @@ def test_time_in_the_outbox_counts_toward_expiration_if_clocks_were_right(
     assert bodies(real_broker) == ([b"1", b"2"] if arrives else [b"2"])
 
 
+@pytest.mark.parametrize(
+    ("ttl", "seconds", "remaining"),
+    [("2000", 1.999, "1"), ("2000", 2, None), ("0", 0, "0"), ("0", 5, "0")],
+)
+def test_only_a_message_whose_ttl_has_run_out_is_dropped(ttl, seconds, remaining):
+    """A TTL of 0 asks the broker to deliver the message only to a waiting consumer."""
+    message = StoredMessage("", "q", b"", {"expiration": ttl}, False, 1.0, 0.0)
+    properties = with_remaining_ttl(message, Clock(monotonic=lambda: seconds))
+    assert properties == (remaining and {"expiration": remaining})
+
+
 # -- rejected messages stay in the outbox
 
 
@@ -303,6 +318,34 @@ def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
     with device.start() as connection:
         assert flush_and_count(connection) == 0
     assert bodies(real_broker, "nowhere") == [b"0", b"1", b"2"]
+
+
+@ONE_PROTOCOL
+@pytest.mark.parametrize(
+    ("answer", "stored", "reasons"),
+    [
+        (True, 0, []),
+        (None, 1, []),
+        (False, 1, ["the broker rejected the message (basic.nack)"]),
+        (ValueError("cannot be encoded"), 1, ["cannot be encoded"]),
+    ],
+)
+def test_only_an_ack_deletes_a_message(device, real_broker, monkeypatch, answer, stored, reasons):
+    def settle_with_answer(sender, channel):
+        scripted = copy(channel)
+        scripted.raw = SimpleNamespace(answer=lambda _: answer)
+        settle(sender, scripted)
+
+    settle = Sender._settle
+    declare(real_broker)
+    with device.start() as connection, monkeypatch.context() as patch:
+        connection.connect()
+        patch.setattr(Sender, "_settle", settle_with_answer)
+        connection.Producer().publish(b"1", routing_key="q")
+        assert [each.reason for each in connection.buffer.refused] == reasons
+        assert len(connection.buffer) == stored
+        for each in connection.buffer.refused:
+            connection.buffer.discard(each)
 
 
 def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
@@ -672,6 +715,21 @@ def test_an_outbox_still_works_after_an_interrupted_publish(
     with device.start() as connection:
         connection.wait_for_confirms(timeout=TIMEOUT)
     assert bodies(real_broker) == [b"1", b"3"]
+
+
+def test_a_batch_after_an_interrupted_publish_is_stored_completely(tmp_path, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    first, *batch = (StoredMessage("", "q", body, {}, False) for body in (b"1", b"2", b"3"))
+    with closing(Spool(str(tmp_path), "never")) as spool:
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryChannel, "confirmed", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                spool.add([first])
+        spool.add(batch)
+    with closing(Spool(str(tmp_path), "never")) as spool:
+        assert list(spool.unowned.values()) == batch
 
 
 def test_a_rejection_is_removed_with_its_message(device: Device) -> None:
