@@ -43,7 +43,7 @@ def test_an_unknown_layout_is_rejected_by_name() -> None:
 @pytest.mark.parametrize("arguments", [{}, {"x-redis-layout": "sorted"}])
 def test_all_keys_of_a_queue_are_in_one_slot_of_a_cluster(arguments: dict[str, Any]) -> None:
     found = layout(**arguments)
-    assert len({*found.keys, *found.counters}) == len(found.keys) + len(found.other_keys)
+    assert len({*found.keys, *found.counters}) == len(found.keys) + len(found.counters)
     assert all(each.startswith("p:{q}") for each in (*found.keys, *found.counters))
 
 
