@@ -1,4 +1,4 @@
-"""The logger, the time limits and the task helper that the worker's modules share."""
+"""The logger, time limits, error and task helper that the worker's modules share."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import asyncio
 import logging
 import sys
 from collections.abc import Awaitable, Callable
+
+from ..exceptions import ConnectionForced
 
 logger = logging.getLogger("minibroker_client.workers")
 CHILD_NAME = "minibroker-child"
@@ -18,6 +20,10 @@ GRACE = 2.0
 """Seconds for an orderly clean-up, after which a connection or process is ended regardless."""
 RETRY_INTERVAL = 5.0
 """Seconds before an operation that keeps failing is repeated, to avoid a tight loop."""
+
+
+class NoRoomForQueue(ConnectionForced):
+    """A backend is too full for a new queue. Unlike its base class, it ends no connection."""
 
 
 def is_child_process() -> bool:

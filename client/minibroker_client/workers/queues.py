@@ -12,7 +12,7 @@ from minibroker.common.worker_headers import DEAD_SUFFIX, RETRY_INFIX
 from ..exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
 from ..queue import Queue
 from ..transport.base import UnknownCount
-from .common import logger
+from .common import NoRoomForQueue, logger
 from .dialects.declarations import (
     AT_LEAST_ONCE,
     DELAY_QUEUE,
@@ -82,12 +82,15 @@ class HandlerQueues:
 
     async def declare(self, session: Session) -> str:
         """Declare the queues that the handler needs at first, and return the work queue's name."""
-        await declare_work_queue(session.pool, self.handler.queue, self.handler.definition)
+        name, declare_if_room = self.handler.queue, session.dialect.declare_if_room
+        declare = partial(declare_work_queue, session.pool, name, self.handler.definition)
+        await declare_if_room(name, declare)
         await self._inspect_work_queue(session)
         if not self._is_temporary:  # each start of a `Broadcast` handler would leave queues behind
-            await session.dialect.declare_if_room(
-                self.dead_letters, partial(self.declare_failure_queues, session)
-            )
+            with suppress(NoRoomForQueue):  # the first dead letter declares it
+                await declare_if_room(
+                    self.dead_letters, partial(self.declare_failure_queues, session)
+                )
         for delay in sorted(filter(None, set(self.handler.delays))):
             await session.dialect.drain_delay_queue(*self._plain_delay_queue(delay))
         return self.handler.queue

@@ -126,7 +126,8 @@ class WorkerRun:
         await self._executor.start()
         await self._consumers.start(TEMPORARY_ERRORS if wait_for_broker else ())
         for each in self._subscriptions:
-            logger.info("consuming from %s", each.description)
+            if each.lost is not None:  # otherwise a full backend has rejected its queue
+                logger.info("consuming from %s", each.description)
         on_ready()
         try:
             await self._consumers.keep_alive()

@@ -15,7 +15,7 @@ from ..aio.async_channel import Channel
 from ..aio.async_message import IncomingMessage
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..transport.base import Arguments
-from .common import first_of, logger
+from .common import NoRoomForQueue, first_of, logger
 from .dialects.reply_texts import explain_consumer_loss
 from .sessions import Session, Sessions
 
@@ -147,6 +147,8 @@ class Consumers:
     async def keep_alive(self) -> None:
         """Start consumers again whenever they or their connection end."""
         self._is_restoring = True
+        if not all(each.lost for each in self.subscriptions):
+            await self.start(TRANSPORT_ERRORS)
         while True:
             watching = [each.lost for each in self.subscriptions if each.lost]
             done, _ = await asyncio.wait(watching, return_when=asyncio.FIRST_COMPLETED)
@@ -177,7 +179,11 @@ class Consumers:
                 raise error
         else:  # in order, because one handler's queue may be another's dead-letter queue
             for each in self._missing():
-                await each.start(session)
+                try:
+                    await each.start(session)
+                except NoRoomForQueue:  # the other consumers make room, and `keep_alive` retries
+                    if each is self.subscriptions[-1] and self._missing() == self.subscriptions:
+                        raise
 
     def _on_failed_attempt(self, error: BaseException, delay: float) -> None:
         self.error, queues = error, _describe(self._missing())

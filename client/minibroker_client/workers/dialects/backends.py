@@ -11,7 +11,7 @@ from minibroker.wire.amqp.table import encode_table
 from ...exceptions import MessageNacked, MessageReturned, NotFound, NotSupported, PreconditionFailed
 from ...support.sqs_arguments import DELAY_HEADER
 from ...transport.property_records import to_field_table
-from ..common import RETRY_INTERVAL
+from ..common import RETRY_INTERVAL, NoRoomForQueue
 from .declarations import ensure_queue
 from .rabbitmq import Dialect, Step
 
@@ -84,7 +84,7 @@ class BackendDialect(Dialect):
         await self._backend.mark_draining(name)
 
     async def declare_if_room(self, queue: str, declare: Step) -> None:
-        """Skip the declaration on a full backend, so that the worker can start and drain it."""
+        """Declare a queue. On a full backend, raise `NoRoomForQueue` but keep the connection."""
         from ...backends.core.driver import BackendFull  # noqa: PLC0415 -- loads the backends
 
         self._backend._inner.mark_optional(queue)
@@ -93,6 +93,7 @@ class BackendDialect(Dialect):
         except PreconditionFailed as error:
             if not isinstance(error.__cause__ and error.__cause__.__cause__, BackendFull):
                 raise
+            raise NoRoomForQueue(error.reply_text) from error
 
     async def declare_crash_queue(self, name: str) -> None:
         """Declare the queue of crash records, without which jobs still run on a full backend."""

@@ -170,7 +170,7 @@ class Dialect:
         """Let the retries in an earlier release's delay queue return. A broker does that itself."""
 
     async def declare_if_room(self, queue: str, declare: Step) -> None:
-        """Declare a queue that can also be declared on demand. A full broker still accepts it."""
+        """Declare a queue. Only a full backend raises `NoRoomForQueue`, a full broker does not."""
         await declare()
 
     def is_missing(self, queue: str) -> bool:

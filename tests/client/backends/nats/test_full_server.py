@@ -8,7 +8,7 @@ import pytest
 from minibroker_client import Connection, Queue, RpcClient, Worker
 from minibroker_client.backends.core.shared import wall_clock
 from minibroker_client.backends.nats import NatsDriver, overdue, streams
-from minibroker_client.exceptions import NotSupported
+from minibroker_client.exceptions import ConnectionForced, NotSupported
 
 from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, driver_factory, lease, outgoing
@@ -162,6 +162,26 @@ def test_a_job_that_fails_on_a_full_server_is_dead_lettered_later(small_server, 
         driver.purge("filler")
         wait_until(lambda: driver.size("jobs.dead"))
         assert connection.SimpleQueue(Queue("jobs.dead")).get(timeout=TIMEOUT).payload == "bad"
+
+
+def test_a_worker_with_a_new_queue_drains_the_server_and_then_declares_it(
+    small_server, open_driver
+):
+    with RpcClient(small_server.url) as client:
+        client.send("jobs", "job")
+    fill(open_driver())
+    worker, done = Worker(small_server.url), []
+    worker.handler("new")(done.append)
+    with pytest.raises(ConnectionForced, match="insufficient|exceeded"):
+        worker.start()  # it has nothing to drain
+    worker.handler("jobs")(done.append)
+    with worker, RpcClient(small_server.url) as client:
+        wait_until(lambda: done)
+        assert not worker.healthy
+        open_driver().purge("filler")
+        wait_until(lambda: worker.healthy)
+        client.send("new", "later")
+        wait_until(lambda: done == ["job", "later"])
 
 
 def test_the_registry_is_used_again_when_there_is_room(small_server, open_driver):
