@@ -211,6 +211,8 @@ def test_an_interruption_neither_loses_a_batched_publish_nor_mixes_up_the_confir
     confirming.driver.before["put"] = interrupt
     with pytest.raises(KeyboardInterrupt):
         confirming.channel.wait_for_confirms()
+    ranges = [(each.first, each.end) for each in confirming.remote.writes.publishes]
+    assert ranges == [(0, 1), (1, 2), (2, 3)]  # they also decide which messages are returned
     confirming.driver.rejected_bodies = {b"%d" % each for each in rejected}
     assert confirming.channel.wait_for_confirms() == rejected
     assert backend.bodies("q") == [b"%d" % each for each in (1, 2, 3) if each not in rejected]
