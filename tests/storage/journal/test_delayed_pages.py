@@ -132,6 +132,24 @@ def test_a_search_finds_a_message_that_is_paged_out_between_its_steps(world):
     assert sum(steps) == 1
 
 
+def test_a_cancelled_retry_that_waited_for_disk_space_does_not_return_after_a_crash(
+    world, monkeypatch
+):
+    channel = declare(world.channel())
+    route = {"x-message-ttl": 1000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
+    channel.declare_queue("q.retry.1s", durable=True, arguments=route)
+    for name in "ab":
+        channel.publish("", "q.retry.1s", name.encode(), persistent(message_id=name))
+    with monkeypatch.context() as patch:
+        patch.setattr("minibroker.model.dead_letter.has_space_to_copy", lambda *_: False)
+        world.clock.advance(1)
+        assert world.broker.contents.cancel_job("q", "a")
+        world.broker.sync()
+    world.crash()
+    world.clock.advance(1)
+    assert world.drained("q") == ["b"]
+
+
 def test_deleting_the_exchange_frees_its_pages(world):
     channel = declare(world.channel())
     hold(channel, [1000] * 40)
