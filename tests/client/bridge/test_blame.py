@@ -72,6 +72,8 @@ def test_a_failed_target_drops_only_a_message_that_has_caused_the_failure(
     forwarder._ack()
     assert len(held) + held.aside == in_flight - is_dropped
     assert bool(held.size) != is_dropped
+    if held.aside:  # or else the next lost connection would drop it
+        assert (outgoing.send_alone, outgoing.overtaken) == (True, False)
     forwarder.stop()
     forwarder.run()
     assert near.count() == in_flight - is_dropped
