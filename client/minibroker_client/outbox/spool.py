@@ -157,7 +157,9 @@ class Spool:
         try:
             self._publish(queue, entries)
         except Exception:
-            self.delete([each[0] for each in self._fetch(queue)])  # even a nacked one is queued
+            # Even a nacked message is queued. `delete` would wait for the disk that has failed.
+            for tag, _, _ in self._fetch(queue):
+                MemoryChannel.ack(cast("MemoryChannel", self._holding), tag)
             raise
         tags = [each[0] for each in self._fetch(queue)]
         if len(tags) > len(entries):  # an earlier publisher was interrupted, as by Ctrl-C
@@ -176,7 +178,8 @@ class Spool:
         except PublisherBlocked as error:
             raise BufferFull(f"the outbox {self.directory} cannot be written: {error}") from error
         if False in [channel.confirmed(each) for each in numbers]:  # the first wait syncs them all
-            raise BufferFull(f"the outbox {self.directory} cannot be written: its disk is full")
+            text = f"the outbox {self.directory} cannot be written: its disk is full or has failed"
+            raise BufferFull(text)
 
     def delete(self, tags: Sequence[int]) -> None:
         """Delete messages or declarations, with one write."""

@@ -108,17 +108,17 @@ def test_a_full_buffer_raises_and_does_not_store_the_message(start, endpoint, li
 def test_publish_raises_if_its_write_fails_and_the_other_messages_survive(
     start, endpoint, monkeypatch, operation
 ):
-    def fail_once(*_):
-        patch.undo()
+    def fail(*_):
         raise OSError(errno.EIO, "Input/output error")
 
     endpoint.go_down()
     program = start({"fsync": "always"})
     program.publish(b"before")
     with monkeypatch.context() as patch:
-        patch.setattr(DiskFile, operation, fail_once)
+        patch.setattr(DiskFile, operation, fail)
         with pytest.raises(BufferFull, match="cannot be written"):
             program.publish(b"failed")
+    monkeypatch.setattr("minibroker_client.outbox.spool.DISK_FULL_TIMEOUT", TIMEOUT)
     program.publish(b"after")
     program.close()
     endpoint.come_up()
