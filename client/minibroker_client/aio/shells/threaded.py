@@ -306,7 +306,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self._is_starting_consumers = True
         try:
             await start
-            if self._fetch_thread is None:
+            if self._fetch_thread is None and self._inner.has_consumers:
                 await self.call(partial(self._inner.check_consumers, is_recovery))
         finally:
             self._is_starting_consumers = False
