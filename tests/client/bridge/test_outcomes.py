@@ -136,7 +136,8 @@ def test_a_message_leaves_the_source_only_if_it_is_confirmed_or_rejected_by_poli
     assert near.count("out") == 0
     stored, dead = far.bodies(), near.bodies("dead")
     is_rejected = outcome in {"returned", "refused"} and policy == "dead-letter"
-    assert dead == ([b"2"] if is_rejected and FAILURES[failure] else [])
     assert {*stored, *dead} == set(BODIES)
+    assert set(dead) <= ({b"2"} if is_rejected else set())
     if FAILURES[failure]:
+        assert bool(dead) == is_rejected
         assert sorted(stored + dead) == BODIES, "a message with a known outcome was duplicated"

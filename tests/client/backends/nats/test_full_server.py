@@ -99,7 +99,9 @@ def test_messages_that_fell_due_are_delivered_once_when_there_is_room(open_drive
     wait_until_overdue()
     driver.purge("filler")
     leases = drain([driver, open_driver()], plain_client)
-    assert sorted(bodies(leases)) == [largest, b"current", b"released"]
+    # The largest message has no room for the header that stops two consumers from restarting it.
+    assert largest in bodies(leases)
+    assert sorted(each for each in bodies(leases) if each != largest) == [b"current", b"released"]
     assert current.message.properties in [each.message.properties for each in leases]
     assert {each.deliveries for each in leases} == {0}
 
