@@ -77,11 +77,12 @@ def interrupted(steps, after, action):
         return end.value
 
 
-@pytest.mark.parametrize("seconds", [1, 2, 3])
-def test_job_that_moves_during_the_search_is_cancelled(broker, rpc, seconds):
+# The stage `64s` comes before `16s`, unlike in the order of their names.
+@pytest.mark.parametrize(("delay", "seconds"), [(3, 1), (3, 2), (3, 3), (80, 64)])
+def test_job_that_moves_during_the_search_is_cancelled(broker, rpc, delay, seconds):
     vhost = broker.vhosts["/"]
     for after in count():
-        rpc.send("jobs", 0, delay=3, message_id="a")
+        rpc.send("jobs", 0, delay=delay, message_id="a")
         steps = cancel_job(vhost, "jobs", "a")
         if (result := interrupted(steps, after, lambda: broker.clock.advance(seconds))) is None:
             break
