@@ -77,8 +77,8 @@ def interrupted(steps, after, action):
         return end.value
 
 
-# The stage `64s` comes before `16s`, unlike in the order of their names.
-@pytest.mark.parametrize(("delay", "seconds"), [(3, 1), (3, 2), (3, 3), (80, 64)])
+# The stage `2s` comes before `16s`, unlike in the order of their names.
+@pytest.mark.parametrize(("delay", "seconds"), [(3, 1), (3, 2), (3, 3), (18, 2)])
 def test_job_that_moves_during_the_search_is_cancelled(broker, rpc, delay, seconds):
     vhost = broker.vhosts["/"]
     for after in count():
