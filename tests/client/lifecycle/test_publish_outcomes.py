@@ -49,18 +49,22 @@ def through_replay(url, exchange, headers, _directory):
         return bool(targets.counts.returned)
 
 
-@pytest.mark.parametrize("send", [through_outbox, through_bridge, through_replay])
+SENDERS = through_outbox, through_bridge, through_replay
+ROUTES = [
+    ("RabbitMQ", "later", HOUR, False),
+    ("RabbitMQ", "later", str(HOUR), False),
+    ("RabbitMQ", "later", -HOUR, True),  # as a consumer receives a message that was delayed
+    ("RabbitMQ", "later", 0, True),
+    ("RabbitMQ", "", HOUR, True),
+    ("RabbitMQ", "plain", HOUR, True),
+    ("MiniBroker", "amq.direct", HOUR, True),
+]
+
+
+# One table, so that the sample omits no pair: each sender finds the exchange's type in its own way.
 @pytest.mark.parametrize(
-    ("target", "exchange", "delay", "is_unroutable"),
-    [
-        ("RabbitMQ", "later", HOUR, False),
-        ("RabbitMQ", "later", str(HOUR), False),
-        ("RabbitMQ", "later", -HOUR, True),  # as a consumer receives a message that was delayed
-        ("RabbitMQ", "later", 0, True),
-        ("RabbitMQ", "", HOUR, True),
-        ("RabbitMQ", "plain", HOUR, True),
-        ("MiniBroker", "amq.direct", HOUR, True),
-    ],
+    ("send", "target", "exchange", "delay", "is_unroutable"),
+    [(send, *route) for send in SENDERS for route in ROUTES],
 )
 def test_a_delayed_message_is_unroutable_only_if_no_exchange_holds_it(
     send, target, exchange, delay, is_unroutable, tmp_path, monkeypatch
