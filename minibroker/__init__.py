@@ -7,8 +7,11 @@ PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported befor
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+from .common.old_names import OldNameImporter
 
 if TYPE_CHECKING:
     from .broker.broker import Broker
@@ -53,6 +56,8 @@ _LAZY_MODULES = {
 The modules are imported on first use, because every pytest run loads the plugin wherever MiniBroker
 is installed, and that must cost almost nothing.
 """
+
+sys.meta_path.append(OldNameImporter())
 
 
 def __getattr__(name: str) -> Any:

@@ -43,14 +43,16 @@ def lazy_getattr(package: str, modules: Mapping[str, str]) -> Callable[[str], An
     """Return a `__getattr__` function for a package that imports each name on first use.
 
     `modules` maps each name to the submodule that defines it, or to `module:name` if the name is
-    different there. The package's submodules are available as attributes, too.
+    different there. A module outside the package starts with `..`. The package's submodules are
+    available as attributes, too.
     """
 
     def get(name: str) -> Any:
         home = modules.get(name)
         if home is not None:
             module, _, attribute = home.partition(":")
-            value = getattr(import_module(f"{package}.{module}"), attribute or name)
+            relative = module if module.startswith(".") else f".{module}"
+            value = getattr(import_module(relative, package), attribute or name)
             setattr(sys.modules[package], name, value)
             return value
         full = f"{package}.{name}"

@@ -39,7 +39,9 @@ __all__ = [
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # the workers import this package, so they are loaded on first use
-    __getattr__ = lazy_getattr(__name__, {"RpcClient": "workers", "Worker": "workers"})
+    __getattr__ = lazy_getattr(
+        __name__, {"RpcClient": "..workers.rpc.client", "Worker": "..workers.worker"}
+    )
 
 
 def __dir__() -> list[str]:

@@ -42,5 +42,5 @@ __all__ = [
 ]
 
 __getattr__ = lazy_getattr(
-    __name__, {**dict.fromkeys(__all__, "driver"), "RemoteTransport": "transport"}
+    __name__, {**dict.fromkeys(__all__, "driver"), "RemoteTransport": "..backends.transport"}
 )

@@ -1,0 +1,26 @@
+"""The import paths of earlier releases refer to today's modules and classes."""
+
+from __future__ import annotations
+
+import pkgutil
+from importlib import import_module
+from importlib.util import find_spec
+
+import pytest
+
+from minibroker.common.old_names import MOVED
+
+
+@pytest.mark.parametrize(("old", "new"), MOVED.items(), ids=list(MOVED))
+def test_an_old_path_refers_to_the_same_object(old, new):
+    package, _, name = old.rpartition(".")
+    current = pkgutil.resolve_name(new)
+    assert getattr(__import__(package, fromlist=[name]), name) is current
+    if ":" not in new:
+        assert import_module(old) is current
+        assert current.__name__ == current.__spec__.name == new
+
+
+@pytest.mark.parametrize("name", ["minibroker.stores", "minibroker.store.log", "store"])
+def test_a_path_that_never_existed_is_not_found(name):
+    assert find_spec(name) is None
