@@ -14,6 +14,7 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_at
 from ..common.text_values import split_commas
 from ..model.profile import DEFAULT, get_profile
+from ..snapshots import Snapshot
 from .faults.trigger import describe_unused
 from .kit_broker import AMQP_PORT, TestBroker
 from .kit_vhost import TestVHost, VHostInspector
@@ -23,7 +24,6 @@ from .patches.addresses import patch_sockets, redirected
 from .patches.installer import release
 from .patches.program_time import share_clock
 from .plugin_state import SHARED
-from .snapshots import Snapshot
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()

@@ -23,9 +23,10 @@ from ..model.users import GUEST
 from ..model.vhost import VHost
 from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
+from ..snapshots import Snapshot, apply, take
+from ..snapshots.to_broker import close_all
 from ..storage.segments import FileSystem
 from .celery_pools import reset_celery_pools
-from .closing import close_all
 from .empty_queries import EmptyQueries
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
@@ -39,7 +40,6 @@ from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
 from .patches.installer import release
-from .snapshots import Snapshot, apply, take
 from .waiting.activity import Activity
 from .waiting.clock_waits import ClockWaits
 from .waiting.greenlets import greenlets

@@ -11,6 +11,7 @@ from ..broker.local import LocalConnection
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
 from ..model.queues import BaseQueue, Entry
+from ..model.queues.listing import ready_entries
 from ..model.vhost import VHost
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
@@ -26,13 +27,7 @@ from .reports import Journey, journeys, summary
 from .waiting.activity import matches_any
 from .waiting.settling import SettleRequest, checked_patterns
 from .watching import SentError
-from .watching.messages import (
-    DeadMessage,
-    PublishedMessage,
-    QueuedMessage,
-    original_of,
-    ready_entries,
-)
+from .watching.messages import DeadMessage, PublishedMessage, QueuedMessage, original_of
 
 if TYPE_CHECKING:
     from .kit_broker import TestBroker

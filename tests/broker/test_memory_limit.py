@@ -13,7 +13,7 @@ from minibroker.events import Blocked, Unblocked
 from minibroker.model.message import Message
 from minibroker.model.message_size import ENTRY_BYTES, message_size
 from minibroker.server.amqp.publishing import decode_header_properties
-from minibroker.testing.snapshots import apply, take
+from minibroker.snapshots import apply, take
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.amqp1.sections import AMQP1Properties
 from minibroker.wire.typed_values import Long

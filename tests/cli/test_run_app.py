@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from minibroker.cli import main
-from minibroker.testing.processes.table import session_processes
+from minibroker.processes.table import session_processes
 
 from ..support.order_service import COMMAND, charged
 from ..support.platforms import requires

@@ -14,7 +14,7 @@ from minibroker.cli.setup import init_script
 from minibroker.cli.setup.init_script import InitScript, busy_processes
 from minibroker.cli.setup.local_container import LocalContainer
 from minibroker.cli.setup.option_values import parse_copy
-from minibroker.testing.processes.table import Process, session_processes
+from minibroker.processes.table import Process, session_processes
 
 from ..support.waiting import wait_until
 from .test_run import posix, reserved_ports, run

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from minibroker import Broker, ManualClock
+from minibroker.snapshots import take
 from minibroker.testing import TestBroker
-from minibroker.testing.snapshots import take
 
 from ...harness.race import Contender, Race, Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.testing.snapshots import Snapshot
+    from minibroker.snapshots import Snapshot
     from minibroker.wire.fields import Table
 
     from ...conftest import RunRace

@@ -21,8 +21,8 @@ from ..protocol.deadlines import current_deadline, time_until
 from ..transport.base import Delivery
 
 if TYPE_CHECKING:
-    from ..blocking.engine import Lifecycle
     from ..connection import Connection
+    from .engine import Lifecycle
 
 T = TypeVar("T")
 MAX_RECONNECTS = 10

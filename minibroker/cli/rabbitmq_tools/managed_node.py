@@ -20,13 +20,13 @@ from urllib.parse import urlsplit
 
 from ...broker.broker import Broker
 from ...errors import LogError, LogLocked, MiniBrokerError
+from ...processes.addresses import subscriptions_of
 from ...server.port_reservations import reserving_automatic_ports
 from ...shared import take_over
 from ...shared.files import create_file
 from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
-from ...testing.processes.addresses import subscriptions_of
 from ..option_table import OPTIONS, OptionError
 from ..ports import CONTROL, Ports, ports_of, with_previous_ports
 from ..rabbitmq_conf.directory import Directory
@@ -285,7 +285,7 @@ class ManagedNode:
             raise
 
     def _reopen(self, keep: bool) -> None:
-        from ...testing.snapshots import after_restart, apply, take  # noqa: PLC0415 -- takes 50 ms
+        from ...snapshots import after_restart, apply, take  # noqa: PLC0415 -- takes 50 ms
 
         process, old = self._process, self._process.broker
         durable = after_restart(take(old)) if keep and old.directory is None else None

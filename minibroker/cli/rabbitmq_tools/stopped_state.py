@@ -12,8 +12,8 @@ from pathlib import Path
 from ...broker.broker import Broker
 from ...clock import ManualClock
 from ...model.message import copy_message
-from ...testing.snapshots import apply, take
-from ...testing.snapshots.through_log import write_log
+from ...snapshots import apply, take
+from ...snapshots.through_log import write_log
 
 TIME_FILE = "stopped-at"
 """The broker's time at the stop, which a test clock may have advanced."""

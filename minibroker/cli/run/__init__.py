@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ...testing.processes.readiness import NotReady
+from ...processes.readiness import NotReady
 from .. import serve
 from ..option_table import OptionError
 from ..processes import SIGHUP

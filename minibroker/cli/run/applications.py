@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 from ...common.safe_text import safe_message
-from ...testing.processes.addresses import Subscriptions
-from ...testing.processes.group import Command, ProcessGroup, describe_exit
-from ...testing.processes.readiness import Readiness
+from ...processes.addresses import Subscriptions
+from ...processes.group import Command, ProcessGroup, describe_exit
+from ...processes.readiness import Readiness
 from ..listener_options import MAX_PORT
 from ..option_table import OptionError
 from ..rabbitmq_tools.client import NodeClient

@@ -10,15 +10,15 @@ from functools import partial
 from typing import Any
 
 from ...common.real_time import monotonic
+from ...processes.addresses import subscriptions_of
+from ...processes.group import Command, ProcessGroup, describe_exit
+from ...processes.readiness import SHOWN_LINES, NotReady, with_output
 from ...testing import TestBroker
 from ...testing.explore import ending
 from ...testing.explore.evidence import Run
 from ...testing.explore.trial import Trial
 from ...testing.explore.watchdog import RerunLimit
 from ...testing.patches.origins import Origin
-from ...testing.processes.addresses import subscriptions_of
-from ...testing.processes.group import Command, ProcessGroup, describe_exit
-from ...testing.processes.readiness import SHOWN_LINES, NotReady, with_output
 from ...testing.processes.supervised import ApplicationProcess
 from ..container import Container
 from ..setup.sequence import running_broker

@@ -18,8 +18,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
-from ...testing.processes.group import guarding
-from ...testing.processes.table import Process, session_processes
+from ...processes.group import guarding
+from ...processes.table import Process, session_processes
 from ..container import Script
 from ..option_table import OptionError
 from ..rabbitmq_tools.launchers import SCRIPT, TOOLS

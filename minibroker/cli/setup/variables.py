@@ -7,8 +7,8 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from ...model.users import GUEST
+from ...processes.addresses import address_variables
 from ...server.protocols import PROTOCOLS
-from ...testing.processes.addresses import address_variables
 from ..config import ServeConfig
 from ..remote.api import URL_VARIABLE, VHOST_VARIABLE
 

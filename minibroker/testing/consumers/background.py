@@ -14,13 +14,13 @@ from ...common.advice import caller_location, warn_at
 from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
+from ...processes.addresses import Subscriptions, address_variables, subscriptions_of
+from ...processes.group import Command, CommandLine
+from ...processes.readiness import Readiness
 from ..libraries import Role, callers, role_of
 from ..matching import require_list
 from ..patches.installer import release
 from ..patches.origins import KIT_THREAD
-from ..processes.addresses import Subscriptions, address_variables, subscriptions_of
-from ..processes.group import Command, CommandLine
-from ..processes.readiness import Readiness
 from ..processes.supervised import ApplicationProcess
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames

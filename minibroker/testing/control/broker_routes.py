@@ -12,9 +12,9 @@ from ...clock import parse_duration
 from ...common.unix_time import utc_datetime
 from ...common.urls import read_url
 from ...errors import AMQPError, NotFound, PublisherBlocked
+from ...snapshots import Snapshot
 from ...wire.amqp import encode_properties
 from ...wire.properties import FIELDS, Properties
-from ..snapshots import Snapshot
 from ..waiting.heartbeats import heartbeat_checks_suspended
 from ..watching.messages import PublishedMessage
 from . import views

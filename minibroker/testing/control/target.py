@@ -18,9 +18,9 @@ from ...model.users import GUEST, User
 from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...server.hosting import CLOSE_TIMEOUT
+from ...snapshots import Snapshot
 from ..kit_broker import TestBroker
 from ..kit_vhost import TestVHost
-from ..snapshots import Snapshot
 from .endpoint import HttpError
 
 T = TypeVar("T")

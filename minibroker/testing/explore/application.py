@@ -13,12 +13,13 @@ from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
+from ...model.queues.listing import ready_entries
 from ...model.vhost import VHost
 from ..faults.faulty_socket import socket_of
 from ..faults.kill import KILLED
 from ..libraries import Source
 from ..patches.origins import UNKNOWN, Origin
-from ..watching.messages import original_of, ready_entries
+from ..watching.messages import original_of
 from .options import Options
 from .places import Kind, Places
 

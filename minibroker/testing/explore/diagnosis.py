@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from ...model.message import Message
+from ...processes.group import describe_exit
 from ..formatting import pluralize, truncated_repr
-from ..processes.group import describe_exit
 from ..processes.supervised import ApplicationProcess
 from .application import Lost
 from .evidence import EARLY_ACK, Cause, Evidence, name_of

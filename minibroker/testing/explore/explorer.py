@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache, partial
 
-from ..processes.group import CAN_FIND_CHILDREN
+from ...processes.group import CAN_FIND_CHILDREN
 from . import proof
 from .control import CONTROL
 from .diagnosis import diagnose, explain_caller_error

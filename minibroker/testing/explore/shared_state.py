@@ -12,11 +12,12 @@ from ...model.connection import Connection
 from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
 from ...model.message import Message
 from ...model.queues import BaseQueue
+from ...model.queues.listing import ready_entries
 from ...model.vhost import VHost
 from ..faults.faulty_socket import abort_connection
 from ..kit_broker import TestBroker
 from ..waiting.deadline import Deadline
-from ..watching.messages import original_of, ready_entries
+from ..watching.messages import original_of
 from .application import Application
 
 

@@ -11,22 +11,17 @@ from ...common.real_time import monotonic
 from ...model.message import Message
 from ...model.queues import BaseQueue
 from ...model.queues.entry import ExtendedEntry
+from ...model.queues.listing import ready_entries
+from ...processes.group import Command
 from ..faults.case import Case
 from ..faults.fault import Fault
 from ..faults.reconnects import is_temporary
 from ..faults.trigger import Filters, Trigger
 from ..kit_broker import TestBroker
 from ..patches.origins import HandedOffWork, Origin
-from ..processes.group import Command
 from ..processes.supervised import ApplicationProcess
 from ..watching import SentError
-from ..watching.messages import (
-    DeadMessage,
-    MessageView,
-    PublishedMessage,
-    original_of,
-    ready_entries,
-)
+from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
 from .application import Application, RestartLosses
 from .control import Control
 from .failures import Event, Point

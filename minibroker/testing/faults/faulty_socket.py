@@ -15,13 +15,13 @@ from weakref import WeakSet
 from ...errors import AccessRefused, ConnectionForced
 from ...model.connection import Connection
 from ...model.naming import describe_connection
+from ...processes.sockets import Ports
 from ...server.listener import Server, _Socket
 from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
 from ..patches.installer import release
 from ..patches.origins import UNKNOWN, Origin, current_origin
-from ..processes.sockets import Ports
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 

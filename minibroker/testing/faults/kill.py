@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from ...errors import ConnectionForced
 from ...server import HostedServer
+from ...snapshots import after_restart, apply, take
 from ...storage.commit import DurabilityOptions
-from ..snapshots import after_restart, apply, take
 from ..watching.recorder import recording_net_changes
 from .faulty_socket import abort_connection
 

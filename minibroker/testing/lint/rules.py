@@ -22,10 +22,11 @@ from ...model.naming import (
 )
 from ...model.profile import Profile
 from ...model.queues import BaseQueue, QuorumQueue
+from ...model.queues.listing import ready_entries
 from ...model.vhost import VHost
 from ..formatting import pluralize
 from ..watching import Recorder, SentError
-from ..watching.messages import DeadMessage, PublishedMessage, original_of, ready_entries
+from ..watching.messages import DeadMessage, PublishedMessage, original_of
 
 Findings = Iterator[tuple[str, str]]
 """The subject and description of each finding of a rule."""

@@ -10,13 +10,13 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from ...common.real_time import monotonic
+from ...processes.addresses import Subscriptions
+from ...processes.group import CAN_FIND_CHILDREN, STOP_TIMEOUT, Command, ProcessGroup, describe_exit
+from ...processes.readiness import SHOWN_LINES, Readiness, with_output
+from ...processes.sockets import Ports
+from ...processes.table import Process
 from ..patches.origins import KIT_THREAD, Origin, current_origin
 from ..waiting.deadline import Deadline
-from .addresses import Subscriptions
-from .group import CAN_FIND_CHILDREN, STOP_TIMEOUT, Command, ProcessGroup, describe_exit
-from .readiness import SHOWN_LINES, Readiness, with_output
-from .sockets import Ports
-from .table import Process
 
 if TYPE_CHECKING:
     from ..faults import Faults

@@ -17,13 +17,13 @@ from urllib.parse import quote
 from ...errors import AMQPError
 from ...model.access import ResourceKind
 from ...model.users import GUEST
+from ...processes.addresses import Subscriptions
 from ...recording import ProxySettings, RecordingProxy
 from ...recording.connection import Stream, Unreadable
 from ...recording.events import Event, ExchangeDeleted, QueueDeclared, QueueDeleted
 from ...wire.amqp import decode_method, spec
 from ...wire.amqp.constants import METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
-from ..processes.addresses import Subscriptions
 from ..waiting.pika_connections import wait_until_sent
 from .server import RealServer
 from .traffic import Traffic

@@ -12,7 +12,7 @@ from ...history.worker_copies import failure_in
 from ...model.message import Message
 from ...model.naming import describe_exchange
 from ...model.queues import BaseQueue, Entry, Queue
-from ...model.queues.ready import TwoPriorityLevels
+from ...model.queues.listing import ready_entries
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..formatting import requeued_text, truncated_repr
@@ -128,35 +128,11 @@ class DeadMessage(DeathRecord, MessageView):
         return f"dead-lettered to {by}, but reached no queue{refused}"
 
 
-def ready_entries(queue: BaseQueue) -> list[Entry]:
-    """Return a queue's ready entries in delivery order, or all entries of a stream."""
-    if isinstance(queue, Queue):
-        return (
-            _interleaved(queue.ready)
-            if isinstance(queue.ready, TwoPriorityLevels)
-            else list(queue.ready)
-        )
-    if isinstance(queue, Stream):
-        offsets = queue.offsets
-        return [offsets.at(offset) for offset in range(offsets.first, offsets.next)]
-    return []
-
-
 def entries_in_memory(queue: BaseQueue) -> list[Entry]:
     """Return a queue's ready entries, in any order, except those that are paged out."""
     if isinstance(queue, Queue):
         return [piece for _, _, piece in queue.ready.pieces() if isinstance(piece, Entry)]
     return ready_entries(queue) if queue.store is None else []
-
-
-def _interleaved(ready: TwoPriorityLevels) -> list[Entry]:
-    """Return a quorum queue's entries: requeued ones first, then both priorities interleaved."""
-    entries, requeued = list(ready), len(ready.requeued or ())
-    copy = TwoPriorityLevels()
-    copy.turn = ready.turn
-    for entry in entries[requeued:]:
-        copy.append(entry)
-    return [*entries[:requeued], *iter(copy.take, None)]
 
 
 def entry_key(entry: Entry) -> EntryKey:

@@ -17,16 +17,9 @@ from ...history.builder import TrailBuilder
 from ...history.observers import HistoryObserver
 from ...model.message import Message
 from ...model.queues import Entry
+from ...model.queues.listing import ready_entries
 from .client_errors import ErrorLog
-from .messages import (
-    DeadMessage,
-    EntryKey,
-    MessageView,
-    PublishedMessage,
-    entry_key,
-    original_of,
-    ready_entries,
-)
+from .messages import DeadMessage, EntryKey, MessageView, PublishedMessage, entry_key, original_of
 from .observer import RecordingObserver, ViewBuilder
 
 View = TypeVar("View", bound=MessageView)

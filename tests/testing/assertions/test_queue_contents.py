@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from minibroker import Properties
+from minibroker.model.queues.listing import ready_entries
 from minibroker.testing.kit_broker import TestBroker
-from minibroker.testing.watching.messages import original_of, ready_entries
+from minibroker.testing.watching.messages import original_of
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

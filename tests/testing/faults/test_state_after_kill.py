@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from minibroker import ManualClock, Properties
 from minibroker.model.profile import PROFILES
+from minibroker.snapshots.through_log import MemoryFiles
 from minibroker.testing import TestBroker
-from minibroker.testing.snapshots.through_log import MemoryFiles
 
-from ..snapshots.contents import contents
-from ..snapshots.steps import STEPS, Driver, Step, topology
+from ...snapshots.contents import contents
+from ...snapshots.steps import STEPS, Driver, Step, topology
 
 if TYPE_CHECKING:
     from pathlib import Path

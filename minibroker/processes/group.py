@@ -16,8 +16,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeAlias
 
-from ...common.real_time import monotonic
-from ...common.safe_text import safe_message
+from ..common.real_time import monotonic
+from ..common.safe_text import safe_message
 from .sockets import Ports, holders
 from .table import Process, descendants, process_tree
 

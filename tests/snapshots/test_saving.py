@@ -14,9 +14,9 @@ from minibroker.model.access import TopicPermissions
 from minibroker.model.channel import Channel
 from minibroker.model.queues import Stream
 from minibroker.model.queues.paged import Page
-from minibroker.testing.snapshots import apply, take
+from minibroker.snapshots import apply, take
 
-from ...broker.restarts import RestartableBroker
+from ..broker.restarts import RestartableBroker
 from .contents import bodies, contents, entries
 
 

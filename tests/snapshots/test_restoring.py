@@ -10,8 +10,8 @@ import pytest
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import ConnectionForced
 from minibroker.model.profile import PROFILES
+from minibroker.snapshots import apply, take
 from minibroker.testing import TestBroker
-from minibroker.testing.snapshots import apply, take
 
 from .contents import bodies, contents
 

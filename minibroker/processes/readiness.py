@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache
 
-from ...common.control_traffic import is_control_queue
-from ...common.real_time import monotonic
+from ..common.control_traffic import is_control_queue
+from ..common.real_time import monotonic
 from .addresses import Subscriptions
 from .group import POLL_INTERVAL, ProcessGroup, describe_exit
 from .sockets import Ports

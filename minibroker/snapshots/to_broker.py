@@ -6,21 +6,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import cast
 
-from ...broker.broker import Broker
-from ...common.indexed_dict import IndexedDict
-from ...errors import ConnectionForced
-from ...model.broker_model import BrokerModel
-from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
-from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.entry import ExtendedEntry
-from ...model.queues.held import HeldLetter
-from ...model.queues.offsets import StreamEntry
-from ...model.queues.paged import PageOrEntry
-from ...model.queues.quorum import QuorumEntry
-from ...model.queues.ready import TwoPriorityLevels
-from ...model.timers import Timer
-from ...model.vhost import PREDECLARED, VHost
-from ..closing import close_all
+from ..broker.broker import Broker
+from ..common.indexed_dict import IndexedDict
+from ..errors import ConnectionForced
+from ..model.broker_model import BrokerModel
+from ..model.exchanges import Binding, DelayedExchange, Destination, Exchange
+from ..model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
+from ..model.queues.entry import ExtendedEntry
+from ..model.queues.held import HeldLetter
+from ..model.queues.offsets import StreamEntry
+from ..model.queues.paged import PageOrEntry
+from ..model.queues.quorum import QuorumEntry
+from ..model.queues.ready import TwoPriorityLevels
+from ..model.timers import Timer
+from ..model.vhost import PREDECLARED, VHost
+from ..server.protocol import server_connection_of
 from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snapshot, VHostImage
 
 
@@ -73,6 +73,14 @@ def _check_compatible(broker: Broker, snapshot: Snapshot) -> None:
             f"the snapshot has profile {snapshot.profile.name!r}, but this broker has "
             f"{broker.profile.name!r}: create the broker with the snapshot's profile"
         )
+
+
+def close_all(model: BrokerModel, error: ConnectionForced) -> None:
+    """Close all connections and process the effects immediately, such as MQTT will messages."""
+    for connection in model.stop_deliveries(model.connections()):
+        connection.close(error)
+        if (client := server_connection_of(connection)) is not None:
+            client.poll_broker()
 
 
 def _clear(broker: Broker) -> dict[str, VHost]:

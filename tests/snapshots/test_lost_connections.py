@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.model.queues import Entry
-from minibroker.testing.snapshots import take
+from minibroker.snapshots import take
 
 from .contents import bodies, contents, entries
 

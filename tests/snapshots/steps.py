@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from minibroker import Properties
 from minibroker.errors import AMQPError
 
-from ...broker.durable_state import message_values
+from ..broker.durable_state import message_values
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,16 +7,21 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.testing.snapshots import apply, take
+from minibroker.snapshots import apply, take
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from minibroker.model.channel import Channel
-    from minibroker.testing.snapshots import Snapshot
+    from minibroker.snapshots import Snapshot
 
 FORK_START = 1_900_000_000_123
 """The start time of a fork's clock."""
+
+
+@pytest.fixture
+def clock() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from minibroker import Broker, ManualClock
 from minibroker.model.profile import PROFILES
-from minibroker.testing.snapshots import apply, take
+from minibroker.snapshots import apply, take
 
 from .contents import contents
 from .steps import STEPS, Driver, Step, topology

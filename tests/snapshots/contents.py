@@ -8,7 +8,7 @@ from minibroker.model.exchanges import DelayedExchange
 from minibroker.model.queues import Queue, QuorumQueue, Stream
 from minibroker.model.queues.ready import TwoPriorityLevels
 
-from ...broker.durable_state import message_values
+from ..broker.durable_state import message_values
 
 if TYPE_CHECKING:
     from minibroker import Broker

@@ -10,18 +10,18 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from operator import attrgetter
 
-from ...broker.broker import Broker
-from ...model.connection import Connection
-from ...model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
-from ...model.message import Message
-from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.paged import Page, PageOrEntry
-from ...model.queues.quorum import QuorumEntry
-from ...model.queues.ready import TwoPriorityLevels
-from ...model.settlement import Settlement, group_by_consumer
-from ...model.timers import Timer
-from ...model.vhost import VHost
-from ..watching.messages import ready_entries
+from ..broker.broker import Broker
+from ..model.connection import Connection
+from ..model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
+from ..model.message import Message
+from ..model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
+from ..model.queues.listing import ready_entries
+from ..model.queues.paged import Page, PageOrEntry
+from ..model.queues.quorum import QuorumEntry
+from ..model.queues.ready import TwoPriorityLevels
+from ..model.settlement import Settlement, group_by_consumer
+from ..model.timers import Timer
+from ..model.vhost import VHost
 from .images import (
     Deadline,
     Due,

@@ -12,17 +12,17 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, TypeAlias
 
-from ...model.arguments import QueueDeclaration, QueueSettings
-from ...model.exchanges import ExchangeDeclaration
-from ...model.limits import Limits
-from ...model.message import Message
-from ...model.parameters import Parameters
-from ...model.policy import PolicySet
-from ...model.profile import Profile
-from ...model.queues.held import Resource
-from ...model.users import User
-from ...model.vhost import PREDECLARED
-from ...wire.fields import Table
+from ..model.arguments import QueueDeclaration, QueueSettings
+from ..model.exchanges import ExchangeDeclaration
+from ..model.limits import Limits
+from ..model.message import Message
+from ..model.parameters import Parameters
+from ..model.policy import PolicySet
+from ..model.profile import Profile
+from ..model.queues.held import Resource
+from ..model.users import User
+from ..model.vhost import PREDECLARED
+from ..wire.fields import Table
 
 
 class Row(NamedTuple):

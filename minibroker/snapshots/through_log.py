@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...broker.broker import Broker
-from ...clock import ManualClock
-from ...model.exchanges import DelayedExchange
-from ...model.message import Message, copy_message
-from ...model.queues import QuorumQueue
-from ...model.vhost import VHost
-from ..watching.messages import ready_entries
+from ..broker.broker import Broker
+from ..clock import ManualClock
+from ..model.exchanges import DelayedExchange
+from ..model.message import Message, copy_message
+from ..model.queues import QuorumQueue
+from ..model.queues.listing import ready_entries
+from ..model.vhost import VHost
 from .from_broker import take
 from .images import Snapshot
 from .to_broker import apply, fill

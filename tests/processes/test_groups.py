@@ -11,13 +11,13 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from minibroker.testing.processes import sockets, table
-from minibroker.testing.processes.group import Command, ProcessGroup
-from minibroker.testing.processes.sockets import Ports
+from minibroker.processes import sockets, table
+from minibroker.processes.group import Command, ProcessGroup
+from minibroker.processes.sockets import Ports
 
-from ...support.installed import require_command
-from ...support.platforms import requires
-from ...support.waiting import wait_until
+from ..support.installed import require_command
+from ..support.platforms import requires
+from ..support.waiting import wait_until
 
 pytestmark = [pytest.mark.integration, requires("sessions")]
 linux = pytest.mark.skipif(sys.platform != "linux", reason="compares /proc with the tools of macOS")
