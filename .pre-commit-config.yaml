@@ -21,7 +21,7 @@ repos:
         pass_filenames: false
       - id: rules
         name: project checks
-        entry: .venv/bin/python tests/checks/run_all.py
+        entry: .venv/bin/python tools/run_all.py
         language: system
         always_run: true
         pass_filenames: false

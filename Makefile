@@ -8,7 +8,7 @@ PYTHON ?=
 WHEEL_PYTHON ?= $(PY)
 INSTALL := .ci/uv pip install --python $(PY) --editable
 PYTEST := $(PY) -m pytest -q
-CODE := minibroker client examples tests bench .ci docs/site
+CODE := minibroker client examples tests tools bench .ci docs/site
 FORMATTED := $(CODE) docs/examples
 MERMAID := 12.4.0
 MINISEARCH := 7.2.0
@@ -90,7 +90,7 @@ imports: $(VENV)/dev.stamp
 	$(VENV)/bin/lint-imports .ci/runtime-imports.toml
 
 rules: $(VENV)/dev.stamp
-	$(PY) tests/checks/run_all.py
+	$(PY) tools/run_all.py
 
 # Always a full build: an incremental one does not repeat the warnings of unchanged pages.
 docs: $(VENV)/docs.stamp $(SITE_SCRIPTS)  ## Build the documentation site in build/site
@@ -142,7 +142,7 @@ coverage: $(VENV)/dev.stamp $(VENV)/bench.stamp  ## Run the quick and integratio
 	$(PYTEST) $(PARALLEL_WITH_SERVERS) --cov
 
 references: $(VENV)/dev.stamp  ## Regenerate the pages of settings, arguments, transport options and the test kit
-	$(PY) tests/checks/references.py --write
+	$(PY) tools/references.py --write
 
 screenshots: $(VENV)/interop.stamp  ## Regenerate the screenshots of the web UI in docs/images
 	$(PY) -m tests.management.web_ui.screenshots

@@ -4,7 +4,7 @@ Usage: .ci/wheel_test.py PYTHON... -- [PYTEST_ARGUMENT...]
 
 The script requires `build` and `hatchling`. It creates one environment per PYTHON. The tests run
 from a copy without the package sources, so they can import only the wheel. The copy omits
-tests/checks and tests/bench, which read the source tree, and tests/interop, whose clients are not
+tests/tools and tests/bench, which read the source tree, and tests/interop, whose clients are not
 installed with the wheel.
 
 Property tests draw fewer examples, because `make test` has already run them. The first environment
@@ -62,7 +62,7 @@ def build(into: Path) -> Path:
 
 def copy_tests(into: Path) -> None:
     """Copy the tests and the documentation that they run, but not the package sources."""
-    skipped = shutil.ignore_patterns("__pycache__", "checks", "bench", "interop")
+    skipped = shutil.ignore_patterns("__pycache__", "tools", "bench", "interop")
     shutil.copytree(ROOT / "tests", into / "tests", ignore=skipped)
     for folder in ("docs", "examples"):
         shutil.copytree(ROOT / folder, into / folder)

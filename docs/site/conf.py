@@ -12,7 +12,7 @@ from sphinx.application import Sphinx
 
 from minibroker.version import __version__
 
-sys.path[:0] = [str(Path(__file__).parents[2] / folder) for folder in ("docs/site", "tests/checks")]
+sys.path[:0] = [str(Path(__file__).parents[2] / folder) for folder in ("docs/site", "tools")]
 
 project = "MiniBroker"
 version = release = __version__

@@ -1,7 +1,7 @@
 """A Sphinx extension that fills in the lists that are too long or change too often to commit.
 
 A line such as `<!-- list: kombu_names.name_table -->` is replaced by the Markdown that this
-function returns. The generators are in tests/checks, beside the checks of the same data.
+function returns. The generators are in tools/, beside the checks of the same data.
 """
 
 import re

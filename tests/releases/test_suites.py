@@ -15,7 +15,7 @@ from ..support.hanging import disable_watchdog
 from ..support.releases import MANUAL, RELEASES, archive_of
 from .public_tests import PublicTests
 
-OMITTED = "bench", "checks", "docs", "external", "fuzz", "interop"
+OMITTED = "bench", "checks", "docs", "external", "fuzz", "interop", "tools"
 """These test folders check tools, or the release's own files, or run in `test_manuals`."""
 TIMEOUT = 1800
 

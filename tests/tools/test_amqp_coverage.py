@@ -14,8 +14,6 @@ from tree import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
-
 
 @pytest.mark.parametrize(
     ("gone", "problem"),
@@ -26,7 +24,7 @@ if TYPE_CHECKING:
     ],
 )
 def test_an_implemented_name_without_a_rule_is_reported(
-    tmp_path: Path, plant: Plant, gone: str, problem: str
+    tmp_path: Path, plant, gone: str, problem: str
 ) -> None:
     text = (ROOT / LINES).read_text(encoding="utf-8")
     kept = [line for line in text.splitlines() if not line.startswith(gone)]

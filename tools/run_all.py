@@ -1,4 +1,4 @@
-"""Runs every source tree check and prints the problems: `python tests/checks/run_all.py`."""
+"""Runs every source tree check and prints the problems: `python tools/run_all.py`."""
 
 from __future__ import annotations
 

@@ -9,11 +9,9 @@ import pytest
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
-
 
 @pytest.fixture
-def plant(tmp_path: Path) -> Plant:
+def plant(tmp_path: Path):
     """Return a function that writes a file under `tmp_path`."""
 
     def write(name: str, text: str = "") -> None:

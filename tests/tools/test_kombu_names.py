@@ -12,7 +12,6 @@ from kombu_source import folder_of, modules_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
 
 pytest.importorskip("kombu")
 
@@ -52,7 +51,7 @@ reviewed = "5.9"
 
 
 @pytest.fixture
-def kombu(tmp_path: Path, plant: Plant) -> Path:
+def kombu(tmp_path: Path, plant) -> Path:
     plant("kombu/common.py", COMMON)
     plant("kombu/hub/loop.py", "class Hub: ...\n")
     plant("kombu/_hidden.py", "def nothing(): ...\n")
@@ -100,7 +99,7 @@ def test_a_new_kombu_name_is_marked_as_not_reviewed(kombu: Path) -> None:
 
 @pytest.mark.integration
 def test_an_unreviewed_name_or_unused_entry_is_reported(
-    tmp_path: Path, plant: Plant, kombu: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, plant, kombu: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rules = tmp_path / "rules.toml"
     monkeypatch.setattr("kombu_names.version", lambda _: "5.10.0")

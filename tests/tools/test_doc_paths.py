@@ -11,11 +11,9 @@ from doc_paths import EXEMPT, problems
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
-
 
 @pytest.fixture(autouse=True)
-def _tree(plant: Plant) -> None:
+def _tree(plant) -> None:
     plant("minibroker/model/queues/ready.py")
     plant("docs/flow.md")
 
@@ -32,7 +30,7 @@ def _tree(plant: Plant) -> None:
         "```\nno/such.py `no/such.py`\n```",
     ],
 )
-def test_existing_paths_are_accepted(tmp_path: Path, plant: Plant, text: str) -> None:
+def test_existing_paths_are_accepted(tmp_path: Path, plant, text: str) -> None:
     plant("README.md", text)
     assert problems(tmp_path) == []
 
@@ -48,18 +46,18 @@ def test_existing_paths_are_accepted(tmp_path: Path, plant: Plant, text: str) ->
         ("```\n```\n`gone.md`", "no such path: gone.md"),
     ],
 )
-def test_missing_paths_are_reported(tmp_path: Path, plant: Plant, text: str, name: str) -> None:
+def test_missing_paths_are_reported(tmp_path: Path, plant, text: str, name: str) -> None:
     plant("README.md", text)
     (problem,) = problems(tmp_path)
     assert problem.endswith(name)
 
 
-def test_exempt_pages_and_pages_outside_the_docs_are_skipped(tmp_path: Path, plant: Plant) -> None:
+def test_exempt_pages_and_pages_outside_the_docs_are_skipped(tmp_path: Path, plant) -> None:
     for name in ("tests/notes.md", *EXEMPT):
         plant(name, "`gone.py`")
     assert problems(tmp_path) == []
 
 
-def test_a_page_named_in_the_source_must_exist(tmp_path: Path, plant: Plant) -> None:
+def test_a_page_named_in_the_source_must_exist(tmp_path: Path, plant) -> None:
     plant("minibroker/a.py", "# see docs/flow.md\n# and docs/gone.md\n")
     assert problems(tmp_path) == ["minibroker/a.py:2: no such path: docs/gone.md"]

@@ -11,8 +11,6 @@ from habits import problems
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
-
 
 @pytest.mark.parametrize(
     "comment",
@@ -33,7 +31,7 @@ if TYPE_CHECKING:
     ],
 )
 def test_a_suppression_without_code_or_reason_is_a_problem(
-    tmp_path: Path, plant: Plant, comment: str
+    tmp_path: Path, plant, comment: str
 ) -> None:
     plant("minibroker/a.py", f"x = 1\ny = 2  {comment}\n")
     (problem, *_) = problems(tmp_path)
@@ -54,9 +52,7 @@ def test_a_suppression_without_code_or_reason_is_a_problem(
         "# a comment",
     ],
 )
-def test_a_suppression_with_code_and_reason_is_fine(
-    tmp_path: Path, plant: Plant, comment: str
-) -> None:
+def test_a_suppression_with_code_and_reason_is_fine(tmp_path: Path, plant, comment: str) -> None:
     plant("tests/test_a.py", f"y = 2  {comment}\n")
     assert problems(tmp_path) == []
 
@@ -64,11 +60,11 @@ def test_a_suppression_with_code_and_reason_is_fine(
 @pytest.mark.parametrize(
     "comment", ["# TODO: later", "# TODO #12 later", "# FIXME", "# XXX(#1): no"]
 )
-def test_a_todo_must_refer_to_an_issue(tmp_path: Path, plant: Plant, comment: str) -> None:
+def test_a_todo_must_refer_to_an_issue(tmp_path: Path, plant, comment: str) -> None:
     plant("bench/a.py", f"y = 2  {comment}\n")
     assert problems(tmp_path) == ["bench/a.py:1: mark unfinished work as `TODO(#issue): task`"]
 
 
-def test_string_literals_are_not_treated_as_comments(tmp_path: Path, plant: Plant) -> None:
+def test_string_literals_are_not_treated_as_comments(tmp_path: Path, plant) -> None:
     plant("minibroker/a.py", 'x = "# noqa and # TODO"\n')
     assert problems(tmp_path) == []

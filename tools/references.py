@@ -1,6 +1,6 @@
 """Generates the reference pages from tables and docstrings in the source.
 
-`python tests/checks/references.py --write` regenerates them. The check fails if a page is out of
+`python tools/references.py --write` regenerates them. The check fails if a page is out of
 date.
 """
 
@@ -318,7 +318,7 @@ def problems(root: Path) -> list[str]:
 
 def main(arguments: list[str]) -> int:
     """Regenerate the pages with `--write`; otherwise list outdated ones. Returns the exit code."""
-    root = Path(__file__).resolve().parents[2]
+    root = Path(__file__).resolve().parents[1]
     if arguments == ["--write"]:
         for name, text in pages().items():
             (root / name).write_text(text, encoding="utf-8")

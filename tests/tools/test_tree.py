@@ -9,10 +9,8 @@ from tree import name_of, python_files, tree_files
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
 
-
-def test_generated_directories_are_skipped(tmp_path: Path, plant: Plant) -> None:
+def test_generated_directories_are_skipped(tmp_path: Path, plant) -> None:
     for name in (
         "a.py",
         ".venv/b.py",
@@ -25,7 +23,7 @@ def test_generated_directories_are_skipped(tmp_path: Path, plant: Plant) -> None
     assert [name_of(path, tmp_path) for path in tree_files(tmp_path)] == [".ci/c.py", "a.py"]
 
 
-def test_a_folder_that_does_not_exist_has_no_python_files(tmp_path: Path, plant: Plant) -> None:
+def test_a_folder_that_does_not_exist_has_no_python_files(tmp_path: Path, plant) -> None:
     plant("minibroker/a.py")
     plant("minibroker/py.typed")
     found = python_files(tmp_path, "minibroker", "bench")

@@ -11,7 +11,6 @@ from addresses import problems
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from planting import Plant
 
 # Split so that the check does not report this file.
 HOME = "/ho" + "me/"
@@ -21,7 +20,7 @@ SCHEME = "https:" + "//"
 @pytest.mark.parametrize(
     "text", [f"see {HOME}ann/x", f'"{HOME}ann"', f"PATH={HOME}x", "`/ro" + "ot/.x`"]
 )
-def test_a_machine_specific_path_is_reported(tmp_path: Path, plant: Plant, text: str) -> None:
+def test_a_machine_specific_path_is_reported(tmp_path: Path, plant, text: str) -> None:
     plant("docs/a.md", f"first\n{text}\n")
     (problem,) = problems(tmp_path)
     assert problem.startswith("docs/a.md:2: machine-specific path: /")
@@ -31,7 +30,7 @@ def test_a_machine_specific_path_is_reported(tmp_path: Path, plant: Plant, text:
     "text", [f"client{HOME}x", f"~{HOME}x", f"$ROOT{HOME}x", '"/ho' + 'me"', "/ro" + "ot"]
 )
 def test_relative_paths_and_bare_directory_names_are_allowed(
-    tmp_path: Path, plant: Plant, text: str
+    tmp_path: Path, plant, text: str
 ) -> None:
     plant("docs/a.md", text)
     assert problems(tmp_path) == []
@@ -40,13 +39,13 @@ def test_relative_paths_and_bare_directory_names_are_allowed(
 @pytest.mark.parametrize(
     "option", ["--index" + "-url x", "--extra-index" + "-url=x", "--find" + "-links y"]
 )
-def test_a_package_index_is_a_problem(tmp_path: Path, plant: Plant, option: str) -> None:
+def test_a_package_index_is_a_problem(tmp_path: Path, plant, option: str) -> None:
     plant("Makefile", f"pip install {option}\n")
     (problem,) = problems(tmp_path)
     assert problem.startswith("Makefile:1: package index option")
 
 
-def test_a_url_must_use_an_allowed_host(tmp_path: Path, plant: Plant) -> None:
+def test_a_url_must_use_an_allowed_host(tmp_path: Path, plant) -> None:
     plant("docs/a.md", f"<{SCHEME}www.rabbitmq.com/docs> {SCHEME}elsewhere.net/x\n")
     assert problems(tmp_path) == ["docs/a.md:1: elsewhere.net is not an allowed host"]
 

@@ -1,7 +1,7 @@
 """Helpers that list and parse the files of the source tree.
 
 A check is a module with a `problems(root)` function that returns one line per problem, starting
-with the path of the affected file. `python tests/checks/run_all.py` runs all checks.
+with the path of the affected file. `python tools/run_all.py` runs all checks.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 __all__ = ["CODE", "PACKAGES", "ROOT", "name_of", "parsed", "python_files", "tree_files"]
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("minibroker", "client/minibroker_client")
-CODE = ("minibroker", "client", "tests", "bench", ".ci", "docs/site")
+CODE = ("minibroker", "client", "tests", "tools", "bench", ".ci", "docs/site")
 
 _GENERATED = {"__pycache__", "build", "dist", "htmlcov"}
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 __all__ = ["LINES", "error_table", "problems", "profile_table", "rule_tables"]
 
-LINES = "tests/checks/amqp_lines.toml"
+LINES = "tools/amqp_lines.toml"
 
 
 def problems(root: Path) -> list[str]:
