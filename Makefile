@@ -9,7 +9,6 @@ WHEEL_PYTHON ?= $(PY)
 INSTALL := .ci/uv pip install --python $(PY) --editable
 PYTEST := $(PY) -m pytest -q
 CODE := minibroker client examples tests tools bench .ci docs/site
-FORMATTED := $(CODE) docs/examples
 MERMAID := 12.4.0
 MINISEARCH := 7.2.0
 MUTMUT := 3.10
@@ -76,8 +75,8 @@ mutation: $(VENV)/mutmut-$(MUTMUT).stamp  ## Plant bugs in the code that confirm
 check: lint types pyright imports rules docs wheel-smoke  ## Run the linters, type checkers and project checks, build the site, and test a built wheel
 
 lint: $(VENV)/dev.stamp
-	$(PY) -m ruff format --check $(FORMATTED)
-	$(PY) -m ruff check $(FORMATTED)
+	$(PY) -m ruff format --check $(CODE)
+	$(PY) -m ruff check $(CODE)
 
 types: $(VENV)/dev.stamp
 	$(PY) -m mypy
@@ -148,8 +147,8 @@ screenshots: $(VENV)/interop.stamp  ## Regenerate the screenshots of the web UI 
 	$(PY) -m tests.management.web_ui.screenshots
 
 format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe fixes
-	$(PY) -m ruff format $(FORMATTED)
-	$(PY) -m ruff check --fix $(FORMATTED)
+	$(PY) -m ruff format $(CODE)
+	$(PY) -m ruff check --fix $(CODE)
 
 clean:  ## Remove .venv, build output and caches
 	rm -rf $(VENV) dist build htmlcov .coverage .benchmarks .hypothesis .mypy_cache .pytest_cache \

@@ -47,8 +47,8 @@ def problems(root: Path) -> list[str]:
 def _pages(root: Path) -> Iterator[Path]:
     for path in tree_files(root):
         name = name_of(path, root)
-        in_docs = path.suffix == ".md" and (path.parent == root or name.startswith("docs/"))
-        if in_docs and name not in EXEMPT:
+        in_docs = path.parent == root or name.startswith(("docs/", "examples/"))
+        if path.suffix == ".md" and in_docs and name not in EXEMPT:
             yield path
 
 

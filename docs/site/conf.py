@@ -28,7 +28,7 @@ extensions = [
 
 root_doc = "README"
 source_suffix = {".md": "markdown"}
-include_patterns = ["README.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**.md"]
+include_patterns = ["README.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**.md", "examples/**.md"]
 exclude_patterns = [".*", "**/.*", "build"]
 myst_heading_anchors = 6
 highlight_language = "text"

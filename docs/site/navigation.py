@@ -12,7 +12,7 @@ from pathlib import Path
 from sphinx.application import Sphinx
 
 LINK = re.compile(r"\[([^\]]+)\]\(([\w./-]+)\.md\)")
-EXAMPLES = "docs/examples/README"
+EXAMPLES = "examples/README"
 EXAMPLE_LANGUAGES = {".py": "python", ".toml": "toml"}
 
 
@@ -48,7 +48,7 @@ def extend_page(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += "".join(sidebar(index.read_text(encoding="utf-8")))
     elif page == EXAMPLES:
         source[0] += toctree(project for _, project in LINK.findall(source[0]))
-    elif page.startswith("docs/examples/"):
+    elif page.startswith("examples/"):
         source[0] += "".join(listings((app.srcdir / page).parent))
 
 

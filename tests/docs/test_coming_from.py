@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from .test_examples import check_installed
+from ..examples.test_projects import check_installed
 
 pytest_plugins = ["pytester"]
 

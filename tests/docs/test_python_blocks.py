@@ -104,9 +104,8 @@ def run_served(block: Block, namespace: dict[str, object]) -> None:
 
 def pages(root: Path = ROOT) -> list[Path]:
     """Return README.md and the Markdown files in docs/."""
-    return [
-        path for path in (root / "README.md", *sorted(root.glob("docs/**/*.md"))) if path.exists()
-    ]
+    patterns = "README.md", "docs/**/*.md", "examples/**/*.md"
+    return [path for pattern in patterns for path in sorted(root.glob(pattern))]
 
 
 GROUPS = [

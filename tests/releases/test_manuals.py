@@ -13,10 +13,10 @@ from minibroker.storage.segments.segment import VERSION
 
 from ..docs.test_commands import TOML, commands
 from ..docs.test_docstring_examples import examples_in
-from ..docs.test_examples import run_tests
 from ..docs.test_pytest_blocks import run_suites
 from ..docs.test_python_blocks import blocks_of, pages, run
 from ..examples.test_orders import EXPECTED_OUTPUT
+from ..examples.test_projects import run_tests
 from ..support.installed import require_module
 from ..support.releases import LATEST, MANUAL, RELEASES, ROOT, archive_of
 from ..support.servers.serve import environment
@@ -42,10 +42,13 @@ def case(release, name, *values, is_repeat=False):
 def project_case(release, folder):
     """Return the case for a project. If it has not changed, `tests/docs` runs it on each change."""
     archive = archive_of(release, *MANUAL)
-    is_repeat = all(
-        (ROOT / name).is_file() and (ROOT / name).read_bytes() == archive.read(name)
+    today = {
+        name: ROOT / name.replace("docs/examples/", "examples/projects/")
         for name in archive.namelist()
         if name.startswith(f"{folder}/") and not name.endswith(("/", ".md"))
+    }
+    is_repeat = all(
+        path.is_file() and path.read_bytes() == archive.read(name) for name, path in today.items()
     )
     return case(release, folder.rpartition("/")[2], release, folder, is_repeat=is_repeat)
 

@@ -9,7 +9,7 @@ const PAGE_WEIGHTS = [
   [/^docs\/(testing\/test-kit|embedding\/broker|server\/running)$/, 1.2],
   [/^docs\/(index|changelog|upgrading|benchmarks|design\/)/, 0.5],
   [/^docs\/reference\/(api\/|kombu-names|.*-coverage)/, 0.5],
-  [/^docs\/(reference\/|examples\/|development|style)/, 0.8],
+  [/^(examples\/|docs\/(reference\/|development|style))/, 0.8],
 ];
 
 // Common alternatives to the manual's terms. They apply to both the query and the text.

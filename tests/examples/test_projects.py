@@ -1,4 +1,4 @@
-"""The projects in docs/examples: their tests pass, and the index lists each of them."""
+"""The projects in examples/projects: their tests pass, and the index lists each of them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from ..support.hanging import disable_watchdog
 from ..support.installed import missing
 from ..support.waiting import TIMEOUT
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = ROOT / "examples" / "projects"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))
 PLUGINS = {
     "minibroker": "minibroker.testing.plugin",
@@ -121,7 +122,7 @@ def test_django_example_shows_a_missing_setting(django_project, setting, fault, 
 
 
 def test_django_recipe_is_the_code_of_the_example() -> None:
-    page = (EXAMPLES.parent / "testing/celery.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/testing/celery.md").read_text(encoding="utf-8")
     blocks = re.findall(r"(?ms)^```\w+ (\S+)\n(.*?)^```$", page)
     assert len(blocks) == 4
     for name, code in blocks:
@@ -130,7 +131,9 @@ def test_django_recipe_is_the_code_of_the_example() -> None:
 
 
 def test_index_lists_exactly_the_existing_projects() -> None:
-    index = (EXAMPLES / "README.md").read_text(encoding="utf-8")
-    assert re.findall(r"^\| \[(\S+)\]\(\1/README\.md\) \|", index, re.MULTILINE) == PROJECTS
+    index = (ROOT / "examples/README.md").read_text(encoding="utf-8")
+    assert (
+        re.findall(r"^\| \[(\S+)\]\(projects/\1/README\.md\) \|", index, re.MULTILINE) == PROJECTS
+    )
     folders = sorted(path.name for path in EXAMPLES.glob("[a-z]*/"))
     assert folders == PROJECTS
