@@ -35,7 +35,7 @@ def tree_files(directory: Path) -> Iterator[Path]:
         if path.is_dir():
             if not _is_generated(path):
                 yield from tree_files(path)
-        else:
+        elif path.name != ".git":  # a file in a worktree
             yield path
 
 
