@@ -39,8 +39,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help run test integration full-tests test-all differential conformance mutation check lint types pyright imports rules docs workflows hooks dist wheel-test wheel-smoke oldest-test oldest-smoke windows-test windows-smoke bench bench-smoke coverage references screenshots format clean
 
-help:  ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
+##@ Everyday
 
 run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 15672
 	@$(PY) -m minibroker serve
@@ -48,13 +47,31 @@ run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 
 test: $(VENV)/test.stamp  ## Run the quick tests, which need only Python packages
 	$(PYTEST) $(PARALLEL_BY_FILE) $(QUICK) $(if $(BUDGETS),--budgets quick)
 
+format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe fixes
+	$(PY) -m ruff format $(CODE)
+	$(PY) -m ruff check --fix $(CODE)
+
+check: lint types pyright imports rules docs wheel-smoke  ## Run the linters, type checkers and project checks, build the site, and test a built wheel
+
+# Always a full build: an incremental one does not repeat the warnings of unchanged pages.
+docs: $(VENV)/docs.stamp $(SITE_SCRIPTS)  ## Build the documentation site in build/site
+	rm -rf build/site build/doctrees
+	$(PY) -m sphinx --quiet --fail-on-warning --jobs auto --conf-dir docs/site \
+		--doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html in a browser."
+
+##@ More tests
+
 integration: $(VENV)/bench.stamp  ## Run the tests that use other servers, processes, fuzzing or simulation
 	$(PYTEST) $(PARALLEL_WITH_SERVERS) -m "integration and not full" $(if $(BUDGETS),--budgets integration)
+
+test-all: test integration  ## Run the quick tests and the integration tests
 
 full-tests: $(VENV)/bench.stamp  ## Run the tests that CI omits, or with TESTS=tests/FOLDER all tests of that folder
 	$(PYTEST) $(PARALLEL_WITH_SERVERS) --benchmark-disable $(if $(TESTS),-m "" $(TESTS),-m full tests bench)
 
-test-all: test integration  ## Run the quick tests and the integration tests
+coverage: $(VENV)/dev.stamp $(VENV)/bench.stamp  ## Run the quick and integration tests, and report line and branch coverage
+	$(PYTEST) $(PARALLEL_WITH_SERVERS) --cov
 
 differential: $(VENV)/interop.stamp  ## Compare MiniBroker with three RabbitMQ versions on 5,000 random programs
 	MINIBROKER_DIFFERENTIAL=5000 MINIBROKER_REQUIRE_SERVERS=1 $(PYTEST) -m "" tests/interop/differential
@@ -72,41 +89,7 @@ conformance: $(VENV)/test.stamp  ## Test the SQS or Service Bus account at URL=.
 mutation: $(VENV)/mutmut-$(MUTMUT).stamp  ## Plant bugs in the code that confirms, acks or deletes, in all areas or in AREA=bridge
 	$(PY) -m tests.mutation $(AREA) $(MUTANTS)
 
-check: lint types pyright imports rules docs wheel-smoke  ## Run the linters, type checkers and project checks, build the site, and test a built wheel
-
-lint: $(VENV)/dev.stamp
-	$(PY) -m ruff format --check $(CODE)
-	$(PY) -m ruff check $(CODE)
-
-types: $(VENV)/dev.stamp
-	$(PY) -m mypy
-
-pyright: $(VENV)/dev.stamp
-	$(PY) -m pyright --pythonpath $(PY)
-
-imports: $(VENV)/dev.stamp
-	$(VENV)/bin/lint-imports
-	$(VENV)/bin/lint-imports .ci/runtime-imports.toml
-
-rules: $(VENV)/dev.stamp
-	$(PY) tools/run_all.py
-
-# Always a full build: an incremental one does not repeat the warnings of unchanged pages.
-docs: $(VENV)/docs.stamp $(SITE_SCRIPTS)  ## Build the documentation site in build/site
-	rm -rf build/site build/doctrees
-	$(PY) -m sphinx --quiet --fail-on-warning --jobs auto --conf-dir docs/site \
-		--doctree-dir build/doctrees . build/site
-	@echo "Open build/site/index.html in a browser."
-
-workflows: $(VENV)/actionlint.stamp  ## Check the GitHub workflows with actionlint (requires micromamba)
-	$(ACTIONLINT)/bin/actionlint -shellcheck $(ACTIONLINT)/bin/shellcheck .github/workflows/*.yml
-
-hooks: $(VENV)/dev.stamp  ## Install the Git hook that runs the fast linters before each commit
-	$(PY) -m pre_commit install
-
-dist: $(VENV)/dev.stamp  ## Build the wheel and the source distribution in dist
-	rm -rf dist
-	$(PY) -m build --no-isolation
+##@ Other environments
 
 wheel-test: $(VENV)/dev.stamp  ## Run the quick tests against a built wheel, with each WHEEL_PYTHON
 	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON) -- $(PARALLEL) $(QUICK)
@@ -131,14 +114,37 @@ endif
 windows-smoke: $(VENV)/run.stamp
 	$(WINDOWS_PYTEST) $(PLATFORM_TESTS)
 
+##@ Single checks
+
+lint: $(VENV)/dev.stamp  ## Check the formatting and run the linter
+	$(PY) -m ruff format --check $(CODE)
+	$(PY) -m ruff check $(CODE)
+
+types: $(VENV)/dev.stamp  ## Run mypy
+	$(PY) -m mypy
+
+pyright: $(VENV)/dev.stamp  ## Run pyright
+	$(PY) -m pyright --pythonpath $(PY)
+
+imports: $(VENV)/dev.stamp  ## Check the import contracts
+	$(VENV)/bin/lint-imports
+	$(VENV)/bin/lint-imports .ci/runtime-imports.toml
+
+rules: $(VENV)/dev.stamp  ## Run the project checks in tools/
+	$(PY) tools/run_all.py
+
+workflows: $(VENV)/actionlint.stamp  ## Check the GitHub workflows with actionlint (requires micromamba)
+	$(ACTIONLINT)/bin/actionlint -shellcheck $(ACTIONLINT)/bin/shellcheck .github/workflows/*.yml
+
+##@ Benchmarks
+
 bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 	$(PY) -m pytest bench --benchmark-only -q -o faulthandler_timeout=300
 
 bench-smoke: $(VENV)/bench.stamp  ## Run each benchmark once, without measuring it
 	$(PY) -m pytest bench --benchmark-disable -q
 
-coverage: $(VENV)/dev.stamp $(VENV)/bench.stamp  ## Run the quick and integration tests, and report line and branch coverage
-	$(PYTEST) $(PARALLEL_WITH_SERVERS) --cov
+##@ Maintenance
 
 references: $(VENV)/dev.stamp  ## Regenerate the pages of settings, arguments, transport options and the test kit
 	$(PY) tools/references.py --write
@@ -146,14 +152,20 @@ references: $(VENV)/dev.stamp  ## Regenerate the pages of settings, arguments, t
 screenshots: $(VENV)/interop.stamp  ## Regenerate the screenshots of the web UI in docs/images
 	$(PY) -m tests.management.web_ui.screenshots
 
-format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe fixes
-	$(PY) -m ruff format $(CODE)
-	$(PY) -m ruff check --fix $(CODE)
+dist: $(VENV)/dev.stamp  ## Build the wheel and the source distribution in dist
+	rm -rf dist
+	$(PY) -m build --no-isolation
+
+hooks: $(VENV)/dev.stamp  ## Install the Git hook that runs the fast linters before each commit
+	$(PY) -m pre_commit install
 
 clean:  ## Remove .venv, build output and caches
 	rm -rf $(VENV) dist build htmlcov .coverage .benchmarks .hypothesis .mypy_cache .pytest_cache \
 		.ruff_cache .import_linter_cache
 	find $(wildcard $(CODE)) -name __pycache__ -type d -prune -exec rm -rf {} +
+
+help:  ## List the targets
+	@sed -nE -e 's/^##@ (.*)/\1:/p' -e 's/^([a-z-]+):.*## /  \1	/p' $(MAKEFILE_LIST) | expand -t 17
 
 $(VENV)/run.stamp: pyproject.toml .ci/make-venv
 	@.ci/make-venv $(VENV) $(PYTHON)
