@@ -1,4 +1,4 @@
-"""The embeddable `Broker`, with its lock, timer thread and in-process connections."""
+"""The embeddable `Broker`, and the process that serves a shared data directory."""
 
 from ..common.lazy_imports import lazy_getattr
 

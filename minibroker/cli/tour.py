@@ -16,8 +16,8 @@ from minibroker_client import Connection, Consumer, Exchange, Message, Producer,
 
 from .. import __version__
 from ..broker.broker import Broker
-from ..broker.local import LocalConnection
 from ..clock import ManualClock
+from ..core.local import LocalConnection
 from ..model.channel import Channel
 from ..model.events import Confirmed, Returned
 from ..model.queues import Entry

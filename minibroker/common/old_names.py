@@ -13,6 +13,8 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 MOVED = {
+    "minibroker.broker.contents": "minibroker.core.contents",
+    "minibroker.broker.local": "minibroker.core.local",
     "minibroker.store.filesystem": "minibroker.storage.segments.filesystem",
     "minibroker_client.aio.workers.RpcClient": "minibroker_client.workers.rpc.client:RpcClient",
     "minibroker_client.aio.workers.Worker": "minibroker_client.workers.worker:Worker",

@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Any
 
 from ..broker.broker import Broker
-from ..broker.delivery_reader import DeliveryReader
-from ..broker.local import LocalConnection
+from ..core.delivery_reader import DeliveryReader
+from ..core.local import LocalConnection
 from ..errors import AMQPError, ConnectionForced, MiniBrokerError
 from ..model.channel import Channel as Inner
 from ..model.connection import Event

@@ -11,10 +11,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from ..broker.broker import Broker
-from ..broker.local import LocalConnection
 from ..clock import Clock, ManualClock
 from ..common.advice import warn_at
 from ..common.urls import read_url
+from ..core.local import LocalConnection
 from ..errors import AccessRefused, ConnectionForced
 from ..model.access import Access, Authorize
 from ..model.connection import Connection

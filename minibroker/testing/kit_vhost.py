@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote
 
-from ..broker.local import LocalConnection
+from ..core.local import LocalConnection
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
 from ..model.queues import BaseQueue, Entry

@@ -13,7 +13,7 @@ from .restarts import RestartableBroker
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 

@@ -16,7 +16,7 @@ from .model import ChannelModel, ConnectionModel, Model, ModelError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.model.connection import Event
     from minibroker.wire.fields import Table

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from minibroker import Broker
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 WARM_UP = 3

@@ -12,7 +12,7 @@ from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
     from minibroker import Broker
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 

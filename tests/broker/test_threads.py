@@ -20,7 +20,7 @@ from ..support.waiting import TIMEOUT, wait_until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 3}

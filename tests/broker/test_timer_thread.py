@@ -8,8 +8,8 @@ import threading
 
 import pytest
 
-from minibroker.broker import ticker as ticker_module
-from minibroker.broker.ticker import Ticker
+from minibroker.core import ticker as ticker_module
+from minibroker.core.ticker import Ticker
 
 from ..support.waiting import TIMEOUT
 

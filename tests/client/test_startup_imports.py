@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from minibroker import Broker
-from minibroker.broker.broker import SEGMENT_SIZE
+from minibroker.core.broker import SEGMENT_SIZE
 from minibroker.model.passwords import SALT_SIZE, hash_password
 from minibroker.model.users import DUMMY_HASH, GUEST
 from minibroker.storage.segments import log
@@ -19,7 +19,7 @@ NEVER_NEEDED = {
     "minibroker.wire.amqp1.records", "minibroker_client.outbox.buffer",
 }  # fmt: skip
 UNUSED_FEATURES = {
-    "asyncio", "pickle", "tempfile", "uuid", "minibroker.broker.contents",
+    "asyncio", "pickle", "tempfile", "uuid", "minibroker.core.contents",
     "minibroker.history", "minibroker.model.explaining", "minibroker.server",
     "minibroker.storage.inspection", "minibroker.wire.amqp1", "minibroker_client.outbox",
 }  # fmt: skip
@@ -85,7 +85,7 @@ assert typed_json.encode(typed_json.decode(text)) == text
 @pytest.mark.integration
 def test_server_imports_optional_features_before_it_accepts_clients() -> None:
     program = "from minibroker import Broker\nwith Broker() as broker: broker.listen()"
-    needed = {"minibroker.broker.contents", "minibroker.storage.journal.journal_records"}
+    needed = {"minibroker.core.contents", "minibroker.storage.journal.journal_records"}
     assert needed <= modules_after(program)
 
 

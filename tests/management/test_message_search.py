@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from minibroker import Properties
-from minibroker.broker.contents import peek
+from minibroker.core.contents import peek
 from minibroker.management.message_filter import CHUNK, MessageFilter
 from minibroker.management.message_rows import MAX_ROWS
 from minibroker.model.message import Message

@@ -8,7 +8,7 @@ from minibroker.events import Returned
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.model.message import Message
 

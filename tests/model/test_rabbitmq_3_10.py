@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from minibroker import Broker, Properties
-from minibroker.broker.local import LocalConnection
+from minibroker.core.local import LocalConnection
 from minibroker.errors import PreconditionFailed, ResourceLocked
 from minibroker.events import Returned
 from minibroker.model.channel import Channel

@@ -14,7 +14,7 @@ from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
     from faulty import FaultyFiles
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import Table
 

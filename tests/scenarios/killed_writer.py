@@ -11,7 +11,7 @@ import sys
 from itertools import count
 
 from minibroker import Broker, Properties
-from minibroker.broker.local import LocalConnection
+from minibroker.core.local import LocalConnection
 from minibroker.events import Confirmed
 from minibroker.model.queues import Entry
 

@@ -18,7 +18,7 @@ from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
 
 QUEUES = ("one", "two", "quorum")
 

@@ -19,7 +19,7 @@ from .topology import ALL, DEAD, LATER, QUEUES, RULES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
     from .world import World

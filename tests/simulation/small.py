@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from minibroker.broker import broker
+from minibroker.core import broker
 from minibroker.model.exchanges import schedule
 from minibroker.model.queues import offsets, paged
 from minibroker.storage.commit import compaction

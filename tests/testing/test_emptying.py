@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from minibroker import Properties
-from minibroker.broker.local import LocalConnection
+from minibroker.core.local import LocalConnection
 from minibroker.testing import NotSettled, TestBroker
 
 DEAD_LETTER_TO_JOBS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}

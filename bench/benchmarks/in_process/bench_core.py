@@ -16,7 +16,7 @@ from ...harness.race import Contender, Race
 from ...peers.libraries.in_memory_clients import KOMBU
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
     from ...conftest import OpenClient, RunRace, Sized

@@ -17,7 +17,7 @@ from functools import partial
 from typing import cast
 
 from minibroker import Broker
-from minibroker.broker.local import LocalConnection
+from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
 )

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from minibroker.broker.delivery_reader import DeliveryReader
-from minibroker.broker.local import LocalConnection
 from minibroker.common.delivery_index import DeliveryIndex
+from minibroker.core.delivery_reader import DeliveryReader
+from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
     BrokerElsewhere,

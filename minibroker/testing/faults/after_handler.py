@@ -13,8 +13,8 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ...broker.local import LocalConnection
 from ...common.real_time import monotonic
+from ...core.local import LocalConnection
 from ...model.channel import Channel
 from ...model.queues import Consumer, Entry
 from ..patches.origins import KIT_THREAD

@@ -6,11 +6,11 @@ from itertools import count, islice
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.broker.contents.jobs.cancelling import cancel_job
-from minibroker.broker.contents.jobs.changing import retry_job
-from minibroker.broker.contents.jobs.delayed import DelayedJobPage, Mark
-from minibroker.broker.contents.jobs.listing import list_jobs
 from minibroker.common.job_requests import STATES, JobRequest
+from minibroker.core.contents.jobs.cancelling import cancel_job
+from minibroker.core.contents.jobs.changing import retry_job
+from minibroker.core.contents.jobs.delayed import DelayedJobPage, Mark
+from minibroker.core.contents.jobs.listing import list_jobs
 from minibroker.model import dead_letter
 from minibroker.model.exchanges.schedule import hash_id
 from minibroker.model.jobs import JobQueue

@@ -40,7 +40,7 @@ def _one_step_per_slice(monkeypatch: pytest.MonkeyPatch) -> None:
                 more = step()
             between()
 
-    monkeypatch.setattr("minibroker.broker.contents.run_in_slices", run_stepwise)
+    monkeypatch.setattr("minibroker.core.contents.run_in_slices", run_stepwise)
 
 
 def bodies(broker: Broker, queue: str) -> list[str]:

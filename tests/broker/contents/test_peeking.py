@@ -230,7 +230,7 @@ def test_truncated_bodies_report_their_full_size(broker: Broker, channel: Channe
 def test_a_page_ends_early_where_bodies_are_large(
     broker: Broker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.broker.contents.peek.MAX_PAGE_BYTES", 1000)
+    monkeypatch.setattr("minibroker.core.contents.peek.MAX_PAGE_BYTES", 1000)
     channel.declare_queue("q")
     for _ in range(10):
         channel.publish("", "q", bytes(400))

@@ -8,7 +8,7 @@ import zlib
 import pytest
 
 from minibroker import Properties
-from minibroker.broker.contents import peek
+from minibroker.core.contents import peek
 from minibroker.management.body_codec import MAX_DECODED
 
 

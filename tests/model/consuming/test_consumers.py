@@ -23,7 +23,7 @@ from ..helpers import consumer_order, entries, publish, ready
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 QUORUM = {"x-queue-type": "quorum"}

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker import Broker, ManualClock
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.model.message import Message
     from minibroker.wire.fields import FieldValue

@@ -11,7 +11,7 @@ from minibroker import Broker
 from minibroker.errors import NotFound, NotImplementedByBroker, PreconditionFailed
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 

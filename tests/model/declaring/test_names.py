@@ -16,7 +16,7 @@ from .refusals import exists
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 DEFAULT_REFUSED = "operation not permitted on the default exchange"

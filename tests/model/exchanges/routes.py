@@ -10,7 +10,7 @@ from minibroker.events import Returned
 from ..helpers import taken
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import FieldValue
 

@@ -14,7 +14,7 @@ from ..helpers import taken
 from .routes import make, reached, returned
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import FieldValue
 

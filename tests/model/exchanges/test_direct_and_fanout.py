@@ -15,7 +15,7 @@ from .routes import make, reached, returned
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.model.direct_reply import ReplyQueue
     from minibroker.model.exchanges import Exchange

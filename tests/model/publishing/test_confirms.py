@@ -15,7 +15,7 @@ from minibroker.model.queues import Entry
 from ..helpers import take_events
 
 if TYPE_CHECKING:
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import Table
 

@@ -15,7 +15,7 @@ from ..helpers import next_message, ready, returned_bodies, take_events
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 pytestmark = pytest.mark.semantics(66)

@@ -15,7 +15,7 @@ from ..helpers import drained, ready
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.model.channel import Channel
 
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}

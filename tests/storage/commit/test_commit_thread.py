@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.storage.commit.committer import Committer
 
 

@@ -17,7 +17,7 @@ from minibroker.wire.properties import Properties
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.wire.fields import Table
 
 ARGUMENTS: Table = {

@@ -12,7 +12,7 @@ from minibroker.wire.properties import Properties
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from minibroker.broker.local import LocalConnection
+    from minibroker.core.local import LocalConnection
     from minibroker.testing import TestBroker
 
     from .http_client import ControlClient

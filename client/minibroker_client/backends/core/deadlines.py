@@ -17,8 +17,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
-from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.common.real_time import monotonic
+from minibroker.core.delivery_reader import DeliveryReader
 
 from .calls import DriverCalls
 

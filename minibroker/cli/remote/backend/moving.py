@@ -20,8 +20,8 @@ from minibroker_client.backends.core.scan import Scan
 from minibroker_client.backends.core.stored_queue import RemoteEntry
 from minibroker_client.backends.kombu.foreign_queues import BROADCAST
 
-from ....broker.contents import targets
-from ....broker.contents.move import MAX_REASONS
+from ....core.contents import targets
+from ....core.contents.move import MAX_REASONS
 from ....errors import PreconditionFailed
 from ....management.request import DEFAULT_EXCHANGE
 from ....management.routes.messages import requeue_row, result_row
