@@ -13,10 +13,10 @@ import ssl
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
+from ..core.broker import CoreBroker
 from ..server.protocols import WEB_MQTT, ListenerProtocol
 from ..server.settings import ServerSettings
 from .hosted_app import HostedApp, ensure_installed
-from .managed_broker import ManagedBroker
 from .node import Node
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ __all__ = ["HostedApp", "app", "serve", "serve_metrics", "serve_web_mqtt"]
 
 
 def app(
-    broker: ManagedBroker, *, origins: Collection[str] = (), settings: ServerSettings | None = None
+    broker: CoreBroker, *, origins: Collection[str] = (), settings: ServerSettings | None = None
 ) -> Starlette:
     """Create an ASGI application with a broker's web UI at `/` and RabbitMQ's HTTP API at `/api`.
 
@@ -50,7 +50,7 @@ def app(
 
 
 def serve(  # noqa: PLR0913 -- an address and keyword options
-    broker: ManagedBroker,
+    broker: CoreBroker,
     host: str = "localhost",
     port: int = 15672,
     *,
@@ -102,7 +102,7 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
 
 
 def serve_metrics(
-    broker: ManagedBroker,
+    broker: CoreBroker,
     host: str = "localhost",
     port: int = 15692,
     *,
@@ -145,7 +145,7 @@ def serve_metrics(
 
 
 def serve_web_mqtt(
-    broker: ManagedBroker,
+    broker: CoreBroker,
     host: str = "localhost",
     port: int = 15675,
     *,
@@ -178,7 +178,7 @@ def serve_web_mqtt(
 
 
 def serve_websocket(
-    broker: ManagedBroker,
+    broker: CoreBroker,
     protocol: ListenerProtocol,
     address: tuple[str, int],
     path: str,

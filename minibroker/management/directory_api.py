@@ -12,11 +12,11 @@ import socket
 from http import HTTPStatus
 from urllib.parse import unquote
 
+from ..core.broker import CoreBroker
 from ..model.users import DIRECTORY_USER
 from .dispatch import RESOURCES, error_response, method_not_allowed, report_bug, run_handler
 from .errors import ApiError, not_found
 from .login import Login
-from .managed_broker import ManagedBroker
 from .node import Node
 from .request import ApiRequest, ApiResponse, Resource
 
@@ -27,7 +27,7 @@ PATTERNS = [(each.pattern("/api"), each) for each in RESOURCES]
 class DirectoryApi:
     """Serves a broker's HTTP API on connected sockets. Use it from a single event loop."""
 
-    def __init__(self, broker: ManagedBroker) -> None:
+    def __init__(self, broker: CoreBroker) -> None:
         self._node = Node(broker)
         self._clients: dict[asyncio.StreamWriter, asyncio.Event] = {}
         """For each client, an event that is set once its connection has ended."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Self
 from ..common.extras import install_command
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
-from ..server.served_broker import ServedBroker
+from ..core.broker import CoreBroker
 from ..server.settings import ServerSettings
 from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
 
@@ -73,7 +73,7 @@ class HostedApp:
         port: int = 0,
         protocol: str = "http",
         beat: Callable[[], None] | None = None,
-        broker: ServedBroker | None = None,
+        broker: CoreBroker | None = None,
         settings: ServerSettings | None = None,
         *,
         tls: ssl.SSLContext | None = None,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
+from ..core.broker import CoreBroker
 from ..model.inactive import global_parameter_warning, parameter_warning, policy_warning
 from ..model.vhost import VHost
-from .managed_broker import ManagedBroker
 from .to_json import Row, parameter_rows, policy_rows
 
 WARNING_FIELD = "minibroker_warning"
@@ -26,7 +26,7 @@ def marked(row: Row) -> Row:
     return row if warning is None else row | {WARNING_FIELD: warning}
 
 
-def stored_warnings(broker: ManagedBroker, vhosts: Iterable[VHost] | None = None) -> list[str]:
+def stored_warnings(broker: CoreBroker, vhosts: Iterable[VHost] | None = None) -> list[str]:
     """Return a warning for each inactive setting that is global or in `vhosts` (default: all)."""
     rows: list[Row] = [{"name": name} for _, name in broker.parameters("", vhost=None)]
     for vhost in list(broker.vhosts.values()) if vhosts is None else vhosts:

@@ -20,10 +20,10 @@ from functools import cache
 from typing import TYPE_CHECKING, Literal, TypeAlias
 from urllib.parse import urlsplit
 
+from ..core.broker import CoreBroker
 from ..model.client_errors import Client
 from ..model.users import failure_reason
 from ..server.login import ONLY_FROM_LOCALHOST, chain_login
-from ..server.served_broker import ServedBroker
 from ..server.settings import INTERNAL_ONLY, Chain
 from ..server.sockets import is_loopback
 from .errors import ApiError, bad_request, not_authorised
@@ -80,7 +80,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
 
 
 def log_in(  # noqa: PLR0913 -- the request's credentials and origin
-    broker: ServedBroker,
+    broker: CoreBroker,
     name: str,
     password: bytes,
     is_local: bool,
@@ -113,7 +113,7 @@ def log_in(  # noqa: PLR0913 -- the request's credentials and origin
     return login
 
 
-def _record_failure(broker: ServedBroker, name: str, reason: str) -> None:
+def _record_failure(broker: CoreBroker, name: str, reason: str) -> None:
     broker._model.client_errors.add("login", Client("HTTP", name), reason)
 
 

@@ -8,10 +8,10 @@ from functools import partial
 from typing import TypeVar
 from uuid import NAMESPACE_DNS, uuid4, uuid5
 
+from ..core.broker import CoreBroker
 from ..model.statistics import Counts
 from ..server.node_name import node_name
 from ..server.settings import ServerSettings
-from .managed_broker import ManagedBroker
 from .rates import Rates
 from .samples import Samples
 from .to_json import OMITTED, Fields, Row
@@ -22,7 +22,7 @@ T = TypeVar("T")
 class Node:
     """The state shared by all HTTP requests to one broker."""
 
-    def __init__(self, broker: ManagedBroker, settings: ServerSettings | None = None) -> None:
+    def __init__(self, broker: CoreBroker, settings: ServerSettings | None = None) -> None:
         self.broker = broker
         self.settings = settings or ServerSettings()
         self.auth_backends = self.settings.management_auth_backends or self.settings.auth_backends

@@ -12,6 +12,7 @@ from typing import TypeAlias
 from urllib.parse import parse_qsl
 
 from ..common.json_size import parse_json
+from ..core.broker import CoreBroker
 from ..errors import NotAllowed
 from ..model.access import Access
 from ..model.channel import Channel
@@ -22,7 +23,6 @@ from ..model.vhost import VHost
 from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
 from .login import Login, Tag
-from .managed_broker import ManagedBroker
 from .node import Node
 from .to_json import encode_json
 
@@ -55,7 +55,7 @@ class ApiRequest:
     """Whether the request comes from this machine and addresses it by a local name."""
 
     @property
-    def broker(self) -> ManagedBroker:
+    def broker(self) -> CoreBroker:
         """The broker that the request is for."""
         return self.node.broker
 

@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from ..common.time_slices import run_in_slices
+from ..core.broker import CoreBroker
 from ..model.exchanges import Exchange
 from ..model.queues import BaseQueue
 from ..model.statistics import Counts, exchange_counts, queue_counts, sum_counts, vhost_counts
 from ..model.vhost import VHost
-from ..server.served_broker import ServedBroker
 from . import rates
 from .from_json import is_number
 from .rates import INTERVAL, RETENTION, message_totals, queue_totals
@@ -68,7 +68,7 @@ class Snapshot:
 class Samples:
     """Periodic snapshots of a broker's message counters. Thread-safe."""
 
-    def __init__(self, broker: ServedBroker) -> None:
+    def __init__(self, broker: CoreBroker) -> None:
         self._broker = broker
         self._lock = threading.Lock()
         self._snapshots: deque[Snapshot] = deque(maxlen=RETENTION // INTERVAL + 1)
@@ -145,7 +145,7 @@ class Samples:
         return window + [replace(oldest, timestamp=at) for at in times if at < oldest.timestamp]
 
 
-def _used_objects(broker: ServedBroker) -> Iterator[tuple[Hashable, Counts]]:
+def _used_objects(broker: CoreBroker) -> Iterator[tuple[Hashable, Counts]]:
     """Yield the counters of the broker, its virtual hosts, and the queues and exchanges in use."""
     vhosts = list(broker.vhosts.values())
     totals = [{**vhost_counts(each), **message_totals([each])} for each in vhosts]

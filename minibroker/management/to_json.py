@@ -6,13 +6,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
+from ..core.broker import CoreBroker
 from ..model.exchanges import Binding, Exchange
 from ..model.passwords import algorithm_of
 from ..model.policy import Policy
 from ..model.users import User
 from ..model.vhost import VHost
 from ..wire.as_json import bytes_to_json, to_readable_json
-from .managed_broker import ManagedBroker
 
 T = TypeVar("T")
 Row: TypeAlias = dict[str, Any]
@@ -86,7 +86,7 @@ def binding_row(vhost: VHost, binding: Binding) -> Row:
     }
 
 
-def user_row(broker: ManagedBroker, user: User) -> Row:
+def user_row(broker: CoreBroker, user: User) -> Row:
     """Return the row for a user, including the password hash."""
     algorithm = "sha256" if user.password is None else algorithm_of(user.password)
     return {
@@ -158,7 +158,7 @@ def vhost_limits(vhost: VHost) -> dict[str, int]:
     return {name: limit for name, limit in found.items() if limit is not None}
 
 
-def parameter_rows(broker: ManagedBroker, vhost: VHost) -> list[Row]:
+def parameter_rows(broker: CoreBroker, vhost: VHost) -> list[Row]:
     """Return a virtual host's parameters, which in RabbitMQ include limits and
     operator policies.
     """

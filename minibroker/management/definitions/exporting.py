@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
 
+from ...core.broker import CoreBroker
 from ...model.exchanges import Binding, Exchange
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
-from ..managed_broker import ManagedBroker
 from ..to_json import (
     Row,
     as_json,
@@ -26,7 +26,7 @@ VHOST_SECTIONS = ("parameters", "policies", "queues", "exchanges", "bindings")
 
 
 def export_definitions(
-    broker: ManagedBroker, vhost: str | None = None, *, transient: bool = False
+    broker: CoreBroker, vhost: str | None = None, *, transient: bool = False
 ) -> dict[str, Any]:
     """Export the definitions of a broker or of one virtual host.
 
@@ -66,7 +66,7 @@ def export_definitions(
     return found | sections
 
 
-def _broker_wide(broker: ManagedBroker, vhosts: list[VHost]) -> dict[str, list[Row]]:
+def _broker_wide(broker: CoreBroker, vhosts: list[VHost]) -> dict[str, list[Row]]:
     with broker._model.lock:
         accounts = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
     users = []
@@ -86,7 +86,7 @@ def _broker_wide(broker: ManagedBroker, vhosts: list[VHost]) -> dict[str, list[R
     }
 
 
-def _contents(broker: ManagedBroker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
+def _contents(broker: CoreBroker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
     """Return the rows of each of `VHOST_SECTIONS` for one virtual host."""
     with broker._model.lock:
         parameters, policies = parameter_rows(broker, vhost), policy_rows([vhost])

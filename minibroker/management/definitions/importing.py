@@ -17,6 +17,7 @@ from typing import Any
 from ...common.json_values import kind_of
 from ...common.safe_text import safe_message
 from ...common.time_slices import run_in_slices
+from ...core.broker import CoreBroker
 from ...errors import AMQPError, NotFound, PreconditionFailed
 from ...model.access import TopicPermissions
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
@@ -32,7 +33,6 @@ from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
 from ..inactive import log_warnings
-from ..managed_broker import ManagedBroker
 from ..to_json import VERBS
 from .changes import SECTIONS, Changes, difference
 from .credentials import credentials_of, has_md5_hashes, tags_of, user_tags
@@ -48,7 +48,7 @@ BINDINGS_PER_STEP = 5000
 
 
 def import_definitions(
-    broker: ManagedBroker,
+    broker: CoreBroker,
     definitions: Mapping[str, Any],
     vhost: str | None = None,
     *,
@@ -104,7 +104,7 @@ def import_definitions(
 
 
 def _apply(
-    broker: ManagedBroker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
+    broker: CoreBroker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
     importing, commits = _Importer(broker, vhost, validated=True), broker._model.atomic_jobs
@@ -126,7 +126,7 @@ class _Importer:
     case it is skipped.
     """
 
-    def __init__(self, broker: ManagedBroker, vhost: str | None, validated: bool = False) -> None:
+    def __init__(self, broker: CoreBroker, vhost: str | None, validated: bool = False) -> None:
         self._validated = validated
         self.broker = broker
         self.vhost = vhost

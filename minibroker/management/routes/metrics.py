@@ -21,12 +21,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from ...core.broker import CoreBroker
 from ...model.channel import Channel
 from ...model.queues import KINDS, BaseQueue
 from ...model.statistics import SIZE_BUCKETS, Counts, queue_counts, sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ..lists import map_under_lock
-from ..managed_broker import ManagedBroker
 from ..node import Node
 from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Fields, row_of
@@ -346,7 +346,7 @@ def _identity(node: Node, endpoint: str) -> Iterator[Sample]:
     yield Sample("identity_info", 1, names)
 
 
-def _deaths(broker: ManagedBroker) -> Iterator[Sample]:
+def _deaths(broker: CoreBroker) -> Iterator[Sample]:
     """Yield the dead-letter counters."""
     for kind, (reasons, strategies) in DEATHS.items():
         for reason in reasons:
@@ -471,7 +471,7 @@ def _render(metrics: Metrics, path: str, query: QueryParams) -> bytes:
     return PATHS[path](metrics, query).encode(errors="replace")
 
 
-def app(broker: ManagedBroker, per_object: bool = False) -> Starlette:
+def app(broker: CoreBroker, per_object: bool = False) -> Starlette:
     """Build the application for the dedicated metrics port, which requires no login."""
     metrics, rendering = Metrics(Node(broker)), anyio.Lock()
 

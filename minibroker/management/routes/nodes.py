@@ -12,9 +12,9 @@ from pathlib import Path
 
 from ...common.descriptors import max_open_files
 from ...common.process_memory import machine_memory
+from ...core.broker import CoreBroker
 from ...model.exchanges import TYPES
 from ...model.flow_control import DISK, DISK_WATERMARK, MEMORY, MEMORY_WATERMARK
-from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
@@ -126,7 +126,7 @@ def _relative_memory(_: ApiRequest) -> object:
     return {"memory": {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": 100, "total": 100}}
 
 
-def login_attempts(broker: ServedBroker) -> list[Row]:
+def login_attempts(broker: CoreBroker) -> list[Row]:
     """Return the numbers of failed and successful logins, by protocol."""
     counts = broker.users.attempts
     return [

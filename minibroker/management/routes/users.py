@@ -10,13 +10,13 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterable
 
+from ...core.broker import CoreBroker
 from ...model.access import Permissions
 from ...model.passwords import SALT_SIZE, hash_password
 from ...model.users import User
 from ..errors import bad_request, not_found
 from ..from_json import JsonObject
 from ..lists import detailed, listed, paged
-from ..managed_broker import UserAdministration
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VERBS, Row, permission_rows, topic_permission_rows, user_row
 
@@ -116,7 +116,7 @@ def _limit_name(name: str) -> str:
 
 
 def _save_user(
-    broker: UserAdministration,
+    broker: CoreBroker,
     name: str,
     tags: Iterable[str],
     new_limits: dict[str, int | None],
@@ -177,7 +177,7 @@ def _patterns(request: ApiRequest, vhost: str, body: JsonObject) -> dict[str, st
     return patterns
 
 
-def _grant(broker: UserAdministration, name: str, vhost: str, patterns: dict[str, str]) -> None:
+def _grant(broker: CoreBroker, name: str, vhost: str, patterns: dict[str, str]) -> None:
     topics = broker.users.get(name).topics.get(vhost, ())
     broker.set_permissions(name, vhost, topics=topics, **patterns)
 

@@ -13,11 +13,11 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import WebSocketRoute
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
+from ...core.broker import CoreBroker
 from ...errors import FrameInvalid, InternalError
 from ...server.event_log import log_event
 from ...server.protocols import WEB_STOMP, ListenerProtocol
 from ...server.sasl import Peer
-from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings
 from ..errors import ApiError, bad_request
 from ..http_connections import cipher_of, mark_logged_in
@@ -59,7 +59,7 @@ def _name_of(socket: WebSocket) -> str:
 
 
 def app(
-    broker: ServedBroker, settings: ServerSettings, protocol: ListenerProtocol, path: str
+    broker: CoreBroker, settings: ServerSettings, protocol: ListenerProtocol, path: str
 ) -> Starlette:
     """Build the application for a port that serves only one protocol, to pages of any origin."""
     has_http_auth = protocol is WEB_STOMP and settings.web_stomp_http_auth
@@ -85,7 +85,7 @@ class ClientWebSocket:
 
     def __init__(
         self,
-        broker: ServedBroker,
+        broker: CoreBroker,
         settings: ServerSettings,
         protocol: ListenerProtocol,
         socket: WebSocket,
