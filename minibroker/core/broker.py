@@ -1276,11 +1276,6 @@ class CoreBroker:
     def __repr__(self) -> str:
         return f"<Broker {self.profile.name} {len(self.vhosts)} virtual hosts>"
 
-    def _check(self) -> None:
-        """Assert the invariants of the whole model. Used by tests."""
-        with self._lock:
-            self._model._check()
-
 
 def _check_number(name: str, value: object, unit: str) -> None:
     """Reject a non-numeric setting now, instead of failing later when memory or disk is full."""

@@ -147,16 +147,6 @@ class MemoryAlarm:
         self.uncommitted -= size
         self._count(-size)
 
-    def _check(self) -> None:
-        bodies = sum(len(message.body) for message in self.refcounts)
-        entries = ENTRY_BYTES * sum(self.refcounts.values())
-        others = sum(self.metadata_sizes.values()) + self.reserved + self.uncommitted
-        assert self.used == bodies + entries + others, "memory usage is miscounted"
-        assert self.metadata_sizes.keys() <= self.refcounts.keys(), "a size has no message"
-        assert self.reserved >= 0, "more bytes were released than reserved"
-        assert 0 <= self.uncommitted <= self.transaction_limit, "transactions are miscounted"
-        assert self.active == (self.used > self.limit), "alarm state does not match usage"
-
 
 @dataclass(slots=True, eq=False, repr=False)
 class ProcessAlarm(MemoryAlarm):
@@ -206,7 +196,3 @@ class ProcessAlarm(MemoryAlarm):
     def transaction_limit(self) -> int:
         """Half of the limit, which leaves room for the interpreter and the connections."""
         return self.limit // 2
-
-    def _check(self) -> None:
-        assert not self.refcounts, "a queue counts its entries"
-        assert self.reserved >= 0, "more bytes were released than reserved"

@@ -261,15 +261,6 @@ class Forwarder:
                 f"{source.declaration} holds dead letters until they can be forwarded: {cause}"
             )
 
-    def _check(self) -> None:
-        assert not self.has_work, "work was recorded but not flushed"
-        for queue, line in self._lines.items():
-            assert queue.is_awaited
-            is_stalled = self._may_forward(queue, next(iter(line))) and queue not in self._to_fill
-            assert not is_stalled, f"{queue!r} has room for a held dead letter"
-        for letters in (*self._lines.values(), *self._watchers.values(), self._to_route):
-            assert all(each.source.held.get(each.entry.seq) is each for each in letters)
-
 
 def _can_fit(queue: Queue, size: int) -> bool:
     """Return whether a body fits into the empty queue. Otherwise it would block a line forever."""

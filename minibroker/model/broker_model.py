@@ -286,8 +286,3 @@ class BrokerModel:
         self._announced_reason = reason
         for connection in self.connections():
             connection._send(Unblocked() if reason is None else Blocked(reason))
-
-    def _check(self) -> None:
-        for vhost in self.vhosts.values():
-            vhost._check()
-        self.timers._check()

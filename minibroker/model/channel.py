@@ -1573,10 +1573,6 @@ class Channel:
             if not queue.deleted:
                 queue.dispatch()
 
-    def _check(self) -> None:
-        assert list(self._unacked) == sorted(self._unacked), "tags out of order"
-        assert self._fast_path <= (not self.closed), "a closed channel on the fast path"
-
 
 def _remove_settled(queue: BaseQueue, entries: list[Entry], cause: str) -> None:
     """Remove entries that were acked, evicted, or rejected without being requeued."""

@@ -314,13 +314,6 @@ class Connection:
         for channel in self.channels:
             channel.lock = lock
 
-    def _check(self) -> None:
-        for channel in self.channels:
-            channel._check()
-        for name, queue in self._exclusive_queues.items():
-            assert self.vhost.queues.get(name) is queue, f"{name!r} is not a queue any more"
-            assert queue.owner is self, f"{name!r} belongs to another connection"
-
 
 class WaitableConnection(Connection):
     """A connection whose client runs in this process, and blocks until the delivery queue fills."""

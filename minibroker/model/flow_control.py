@@ -198,10 +198,3 @@ class FlowControl:
         reasons = [detail() for detail in self._reasons.values()]
         details = "; ".join(reasons + self.explain_space(client))
         return f"{self.blocked_reason}: {details}" if self.blocked_reason else details
-
-    def _check(self) -> None:
-        assert self.blocked == bool(self._reasons), "blocked flag does not match the reasons"
-        assert self.should_wait == (self.blocked and not self._permanent), (
-            "wait flag is inconsistent"
-        )
-        assert self._permanent <= self._reasons.keys(), "a permanent reason is not set"

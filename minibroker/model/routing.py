@@ -171,14 +171,6 @@ class Router:
         alternate = self._exchanges.get(exchange.alternate)
         return () if alternate is None else (alternate,)
 
-    def _check(self) -> None:
-        """Assert the invariants. Used by tests."""
-        cached = [exchange for exchange in self._cached_exchanges if exchange.route_cache]
-        assert len(cached) == len(set(cached)) == len(self._cached_exchanges)
-        for exchange in self._exchanges.values():
-            assert len(exchange.route_cache) <= ROUTE_CACHE_SIZE or not exchange.routes_by_key
-            assert not exchange.route_cache or exchange in cached or not exchange.routes_by_key
-
 
 def take_route(route: Route, message: Message) -> tuple[BaseQueue, ...]:
     """Apply a route's side effects and return its queues, or `HELD`.

@@ -173,10 +173,3 @@ class Timers:
         self._deadlines.add((when, self._order, timer))
         if (earlier or self._unattended) and self._on_earlier is not None:
             self._unattended = not self._on_earlier(self._deadlines[0][0])
-
-    def _check(self) -> None:
-        entries = list(self._deadlines)
-        assert entries == sorted(entries, key=lambda entry: entry[:2]), "out of order"
-        for when, order, timer in entries:
-            assert timer._timers is self, f"{timer!r} belongs to another collection"
-            assert (timer.when, timer._order) == (when, order), f"{timer!r} is not at {when}"

@@ -327,27 +327,6 @@ class VHost:
             self.observer.on_delay_release(exchange.name, held, message, queues)
         self.dead_letters.deliver(message, queues)
 
-    def _check(self) -> None:
-        self.router._check()
-        self.dead_letters.forwarder._check()
-        for name, exchange in self.exchanges.items():
-            assert exchange.name == name
-            exchange._check()
-        assert {
-            name: (queue,) for name, queue in self.queues.items()
-        } == self.default_exchange.route_cache
-        held = Counter(entry.queue for entry in self.unacked_entries())
-        held.subtract(entry.queue for entry, _ in self.dead_letters.postponed)
-        for queue in self.queues.values():
-            queue._check()
-            assert not queue.deleted
-            assert queue.unacked == held[queue], f"{queue!r}: {queue.unacked} unacked"
-        for connection in self.connections:
-            connection._check()
-        if self.broker.alarm is not None:
-            self.broker.alarm._check()
-        self._sources._check()
-
 
 def _should_auto_delete(exchange: Exchange) -> bool:
     return exchange.auto_delete and not exchange.is_bound

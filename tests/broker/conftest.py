@@ -8,6 +8,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 
+from ..support.invariants import check_invariants
 from .restarts import RestartableBroker
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ def make_broker(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
 
     yield make
     for broker in brokers:
-        broker._check()
+        check_invariants(broker)
         broker.close()
 
 

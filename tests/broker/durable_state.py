@@ -12,6 +12,8 @@ from minibroker.model.queues.quorum import QuorumEntry
 from minibroker.model.queues.ready import PriorityLevels
 from minibroker.wire.properties import FIELDS
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -164,7 +166,7 @@ def assert_usage_counts(broker: Broker) -> None:
         counted[log.find(position).base] += 1
     recorded = {each.base: each.live_entries for each in log.segments if each.live_entries}
     assert recorded == dict(counted), f"recorded {recorded}, counted {dict(counted)}"
-    log._check()
+    check_invariants(log)
 
 
 def _positions(broker: Broker) -> Iterator[int]:

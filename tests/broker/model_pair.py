@@ -11,6 +11,7 @@ from minibroker.errors import AMQPError
 from minibroker.events import Cancelled, Confirmed, Returned
 from minibroker.model.queues import Entry
 
+from ..support.invariants import check_invariants
 from .model import ChannelModel, ConnectionModel, Model, ModelError
 
 if TYPE_CHECKING:
@@ -154,7 +155,7 @@ class Pair:
 
     def assert_equal(self) -> None:
         """Assert that the broker and the model match, and advance the time by one tick."""
-        self.broker._check()
+        check_invariants(self.broker)
         for real, model in self.connections:
             outbox = [event_fields(real.drain(0)) for _ in range(len(real.delivery_queue))]
             assert outbox == model.outbox
@@ -183,4 +184,4 @@ class Pair:
                 self.get(takers[id(queue.owner or self.connections[0][1])], name, no_ack=True)
         self.assert_equal()
         self.broker.close()
-        self.broker._check()
+        check_invariants(self.broker)

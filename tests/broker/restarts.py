@@ -10,6 +10,8 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
 from minibroker.storage.segments.rewrite import select_for_rewrite
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.storage.commit.committer import Committer
@@ -46,7 +48,7 @@ class RestartableBroker:
         """The broker, which is opened on first access."""
         if self._broker is None:
             self._broker = Broker(data=self.files, clock=self.clock, **self.options)
-            self._broker._check()
+            check_invariants(self._broker)
         return self._broker
 
     @property
@@ -71,7 +73,7 @@ class RestartableBroker:
         """Check the broker's invariants and close it cleanly."""
         broker, self._broker = self._broker, None
         if broker is not None:
-            broker._check()
+            check_invariants(broker)
             broker.close()
 
     def restart(self) -> Broker:
@@ -88,7 +90,7 @@ class RestartableBroker:
         left = self.files.after_kill() if power is None else self.files.after_power_cut(power)
         before, self._broker = self._broker, None
         if before is not None:
-            before._check()
+            check_invariants(before)
             before.close()
         self.files = left
         return self.broker

@@ -16,6 +16,7 @@ from minibroker.model.access import TopicPermissions
 from minibroker.wire.amqp import decode_properties, encode_properties_cached
 from minibroker.wire.typed_values import Byte
 
+from ..support.invariants import check_invariants
 from .durable_state import durable_state
 from .restarts import RestartableBroker
 
@@ -113,7 +114,7 @@ def any_broker(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[B
     broker.set_policy("p", "^never$", {"max-length": 5})
     broker.connect(user="known").channel().declare_queue("q", durable=True)
     yield broker
-    broker._check()
+    check_invariants(broker)
     broker.close()  # writes a checkpoint
 
 

@@ -15,6 +15,7 @@ from minibroker.common import time_slices
 from minibroker.common.time_slices import run_in_slices
 from minibroker.errors import PreconditionFailed
 
+from ..support.invariants import check_invariants
 from .restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ def test_closing_a_connection_requeues_all_messages(broker: Broker, clock: Manua
     for _ in range(20):
         channel.get("q")
     channel.connection.close()
-    broker._check()
+    check_invariants(broker)
     clock.advance(0)
     assert drained(broker.connect().channel(), "q") == list(range(20))
 
@@ -146,7 +147,7 @@ def test_many_channels_with_few_unacked_messages_are_requeued_in_slices(
     connection.close()
     queue = broker.vhosts["/"].queues["q"]
     assert (queue.message_count, queue.unacked) == (0, 20)
-    broker._check()
+    check_invariants(broker)
     clock.advance(0)
     assert drained(broker.connect().channel(), "q") == list(range(20))
 
@@ -202,7 +203,7 @@ def test_clients_are_served_while_a_transaction_is_committed(
     channel = transaction(server_channel(with_batch_size(broker)))
     channel._begin_commit(send_event=True)
     assert counts(broker) == {"dead": BATCH_SIZE, "q": 0}
-    broker._check()
+    check_invariants(broker)
     assert broker.connect().channel().get("dead", no_ack=True) is not None
     assert not channel.connection.delivery_queue
     clock.advance(0)
@@ -280,7 +281,7 @@ def test_large_transaction_has_the_same_result_as_separate_publishes(
         if in_transaction:
             channel.tx_commit()
         clock.advance(0)
-        broker._check()
+        check_invariants(broker)
         taken = [
             (entry.queue.name, entry.message.body) for entry in consuming.connection.delivery_queue
         ]
@@ -395,7 +396,7 @@ def test_result_is_independent_of_the_slice_size(
         _declare(channel, random)
         for _ in range(60):
             _step(channel, clock, random)
-            broker._check()
+            check_invariants(broker)
         left = [drained(channel, name) for name in "abcd"]
         broker.close()
         return left

@@ -18,6 +18,7 @@ from minibroker.wire.amqp import encode_properties
 from minibroker.wire.amqp1.sections import AMQP1Properties
 from minibroker.wire.typed_values import Long
 
+from ..support.invariants import check_invariants
 from .restarts import RestartableBroker, persistent
 
 LIMIT = 100_000
@@ -245,7 +246,7 @@ def test_an_open_transaction_counts_until_it_ends(broker, channel, ending):
         "connection": channel.connection.close,
     }[ending]()
     assert broker.memory_used == (held if ending == "commit" else 0)
-    broker._check()
+    check_invariants(broker)
 
 
 def test_a_commit_in_batches_hands_over_every_byte(broker, channel):
@@ -256,7 +257,7 @@ def test_a_commit_in_batches_hands_over_every_byte(broker, channel):
     used = broker.memory_used
     commit = channel._begin_commit()
     while not commit.done:
-        broker._check()
+        check_invariants(broker)
         broker._model.atomic_jobs.step()
     assert broker.memory_used == used
     assert broker._model.alarm.uncommitted == 0

@@ -15,6 +15,7 @@ from minibroker.errors import ConnectionForced, NotFound, PublisherBlocked
 from minibroker.events import Blocked, Unblocked
 from minibroker.model.queues import Entry
 
+from ..support.invariants import check_invariants
 from ..support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def broker() -> Iterator[Broker]:
     """Yield a broker on the system clock."""
     with Broker() as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture
@@ -222,7 +223,7 @@ def full() -> Iterator[tuple[Broker, Channel, int]]:
         channel.publish("", "jobs", bytes(200))
         assert connection.drain(0) == Blocked("low on memory")
         yield broker, channel, entry_of(connection).tag
-        broker._check()
+        check_invariants(broker)
 
 
 def test_a_publisher_that_waits_for_memory_is_woken_by_an_ack(
@@ -379,6 +380,6 @@ def test_concurrent_declare_delete_and_publish_keep_the_broker_consistent(
     jobs += [threads.submit(flood, broker, f"q{number % 3}-{number}", 200) for number in range(4)]
     for job in jobs:
         job.result(TIMEOUT)
-    broker._check()
+    check_invariants(broker)
     assert not broker.vhosts["/"].queues
     assert not broker.vhosts["/"].connections

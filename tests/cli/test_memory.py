@@ -14,6 +14,7 @@ from minibroker.common.process_memory import CGROUP, Available
 from minibroker.errors import PreconditionFailed, PublisherBlocked
 from minibroker.testing import TestBroker
 
+from ..support.invariants import check_invariants
 from ..support.waiting import TIMEOUT
 
 MB = 1_000_000
@@ -35,7 +36,7 @@ class Process:
         self.size = size
         self.time += 1
         self.watcher.check()
-        self.broker._check()
+        check_invariants(self.broker)
         return self.broker.blocked is not None
 
 

@@ -8,6 +8,8 @@ import minibroker
 from minibroker.cli import main
 from minibroker.cli.tour import SCENES, Tour, run
 
+from ..support.invariants import check_invariants
+
 
 @pytest.fixture
 def lines() -> list[str]:
@@ -25,7 +27,7 @@ def test_each_scene_runs_independently(title: str, lines: list[str]) -> None:
     tour = Tour(lines.append)
     with tour.broker:
         SCENES[title](tour)
-        tour.broker._check()
+        check_invariants(tour.broker)
     assert tour.mismatches == []
     assert lines
 

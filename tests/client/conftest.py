@@ -9,6 +9,8 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker_client import Connection
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -24,7 +26,7 @@ def clock() -> ManualClock:
 def broker(clock: ManualClock) -> Iterator[Broker]:
     with Broker(clock=clock) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

@@ -12,6 +12,8 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Exchange, Message, Producer, Queue
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -68,7 +70,7 @@ def test_nothing_is_lost_or_duplicated_with_many_publishers_and_consumers() -> N
             [(load.publish, number) for number in range(PUBLISHERS)]
             + [(load.consume, number) for number in range(CONSUMERS)]
         )
-        broker._check()
+        check_invariants(broker)
         with Connection(broker) as connection:
             assert load.queue(connection).queue_declare(passive=True) == ("q", 0, 0)
     assert len(load.received) == PUBLISHERS * MESSAGES

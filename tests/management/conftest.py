@@ -9,6 +9,7 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.management import HostedApp, app
 
+from ..support.invariants import check_invariants
 from .api_client import ApiClient
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ def clock() -> ManualClock:
 def broker(clock: ManualClock) -> Iterator[Broker]:
     with Broker(clock=clock, profile="rabbitmq-3.10") as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 class DelegatingApp:

@@ -14,6 +14,8 @@ from minibroker.management.definitions import (
     import_definitions,
 )
 
+from ..support.invariants import check_invariants
+
 SHA256, SHA512 = (f"rabbit_password_hashing_sha{bits}" for bits in (256, 512))
 
 
@@ -21,7 +23,7 @@ SHA256, SHA512 = (f"rabbit_password_hashing_sha{bits}" for bits in (256, 512))
 def broker():
     with Broker(clock=ManualClock()) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 def hashed(algorithm, password=b"secret"):

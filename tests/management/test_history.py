@@ -10,6 +10,7 @@ from minibroker.cli.remote import tail
 from minibroker.management import serve
 from minibroker.management.journeys import outcomes, search
 
+from ..support.invariants import check_invariants
 from .api_client import ApiClient
 
 DELAYED = {"x-delayed-type": "direct"}
@@ -19,7 +20,7 @@ DELAYED = {"x-delayed-type": "direct"}
 def broker(clock):
     with Broker(clock=clock, history=300) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

@@ -21,6 +21,7 @@ from minibroker.wire.typed_values import Byte, Float, Long, RawLongString, Short
 from minibroker_client import compression
 
 from ..server.amqp1.amqp1_pair import Client
+from ..support.invariants import check_invariants
 
 TIME = datetime(2031, 5, 4, tzinfo=UTC)
 HEADERS = {
@@ -39,7 +40,7 @@ TO_DEAD = {"x-dead-letter-exchange": "amq.fanout"}
 def broker(request, clock):
     with Broker(clock=clock, **getattr(request, "param", {})) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

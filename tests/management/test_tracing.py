@@ -7,6 +7,8 @@ import pytest
 from minibroker import Broker
 from minibroker.testing import TestBroker
 
+from ..support.invariants import check_invariants
+
 
 @pytest.fixture(params=[0, 100, None], ids=["no history", "history", "test kit"])
 def broker(clock, request):
@@ -15,7 +17,7 @@ def broker(clock, request):
         TestBroker(clock=clock) if is_kit else Broker(clock=clock, history=request.param) as broker
     ):
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

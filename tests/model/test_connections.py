@@ -10,6 +10,7 @@ from minibroker.errors import ChannelInvalid, ConnectionForced, ResourceError
 from minibroker.events import Blocked, ChannelClosed, Unblocked
 from minibroker.model.queues import Entry
 
+from ..support.invariants import check_invariants
 from .helpers import delivered_bodies
 
 if TYPE_CHECKING:
@@ -143,14 +144,14 @@ def test_consumers_of_a_congested_connection_get_nothing_more(
     assert connection._congested
     assert len(delivered_bodies(connection)) == 3
     assert channel.vhost.queues["q"].message_count == 17
-    broker._check()
+    check_invariants(broker)
     connection._refill_send_budget(100_000)
     assert len(delivered_bodies(connection)) == 3
-    broker._check()
+    check_invariants(broker)
     connection._refill_send_budget(1 << 30)
     assert not connection._congested
     assert len(delivered_bodies(connection)) == 14
-    broker._check()
+    check_invariants(broker)
 
 
 def test_messages_bypass_a_congested_connection_for_other_consumers(
@@ -183,7 +184,7 @@ def test_acks_do_not_resume_a_congested_connection(
     channel.ack(1)
     channel.ack(2)
     assert delivered_bodies(connection) == [b"\x00", b"\x01"]
-    broker._check()
+    check_invariants(broker)
     connection._refill_send_budget(1 << 20)
     assert delivered_bodies(connection) == [b"\x02", b"\x03"]
 
@@ -196,7 +197,7 @@ def test_a_new_consumer_on_a_congested_connection_is_paused_too(
     connection._pause_consumers()
     channel.consume("q")
     assert delivered_bodies(connection) == []
-    broker._check()
+    check_invariants(broker)
     connection._refill_send_budget(1 << 20)
     assert delivered_bodies(connection) == [b"m"]
 
@@ -209,7 +210,7 @@ def test_direct_replies_are_delivered_to_a_congested_connection(
     connection._pause_consumers()
     broker.connect().channel().publish("", channel._reply_queue.name, b"answer")
     assert delivered_bodies(connection) == [b"answer"]
-    broker._check()
+    check_invariants(broker)
 
 
 def test_a_congested_connection_can_be_closed(
@@ -284,10 +285,10 @@ def test_the_invariant_check_detects_a_wrong_exclusive_queue(
     other = broker.connect()
     other._exclusive_queues = dict(connection._exclusive_queues)
     with pytest.raises(AssertionError, match="'mine' belongs to another connection"):
-        other._check()
+        check_invariants(other)
     other._exclusive_queues = {"gone": connection._exclusive_queues["mine"]}
     with pytest.raises(AssertionError, match="'gone' is not a queue any more"):
-        other._check()
+        check_invariants(other)
     other._exclusive_queues = {}
 
 

@@ -11,12 +11,14 @@ from minibroker.model.queues.listeners import combine_listeners
 from minibroker.model.statistics import channel_counts, exchange_counts, queue_counts, vhost_counts
 from minibroker.wire.properties import PLAIN
 
+from ..support.invariants import check_invariants
+
 
 @pytest.fixture
 def broker():
     with Broker(clock=ManualClock()) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

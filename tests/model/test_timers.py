@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from minibroker.model.timers import RETRY_DELAY, Timer, Timers
 
+from ..support.invariants import check_invariants
 from ..support.timers import run_due
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ def test_a_timer_runs_at_its_deadline_and_not_before() -> None:
     assert run_due(timers, 100) is None
     assert ran == [100]
     assert timer.when is None
-    timers._check()
+    check_invariants(timers)
 
 
 def test_timers_run_in_order_of_deadline_and_then_of_setting() -> None:
@@ -142,7 +143,7 @@ def test_a_callback_that_raises_holds_up_no_other_and_is_called_again(broker) ->
     timers.new(ran.append).set(11)
     with pytest.raises(LookupError, match="20"):
         broker._run_due(20)
-    timers._check()
+    check_invariants(timers)
     assert ran == [20]
     with pytest.raises(LookupError, match="1020"):
         broker._run_due(20 + RETRY_DELAY)
@@ -261,7 +262,7 @@ def test_timers_behave_like_a_list_that_is_sorted_every_time(
             if (when, name) not in model:
                 model = [one for one in model if one[1] != name] + [(when, name)]
             created[number].set(when)
-        timers._check()
+        check_invariants(timers)
         assert log == expected
         assert timers.next == min((deadline for deadline, _ in model), default=None)
 

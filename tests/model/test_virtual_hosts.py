@@ -13,6 +13,7 @@ from minibroker.model.connection import Connection
 from minibroker.model.locks import NullLock
 from minibroker.model.vhost import VHost
 
+from ..support.invariants import check_invariants
 from ..support.timers import run_due
 
 
@@ -29,7 +30,7 @@ def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
     time[0] = 1050
     run_due(host.timers, 1050)
     assert channel.get(queue) is None
-    connection.vhost._check()
+    check_invariants(connection.vhost)
 
 
 def test_the_null_lock_never_blocks() -> None:

@@ -16,8 +16,8 @@ PACKAGES = {"minibroker", "minibroker_client"}
 PATH_FOLDERS = "checks", "scenarios", "storage/segments"
 """The folders of `tests` that are on the releases' `pythonpath`."""
 PATCH_TARGET = re.compile(r"minibroker(_client)?\.[\w.]+|_[a-z]\w+")
-INVARIANT_CHECK = re.compile(r"^( +)[\w.]+\._check\(\)$", re.MULTILINE)
-"""Matches the private call that ends many fixtures. It has no effect, so it is left out."""
+INVARIANT_CHECK = re.compile(r"^( +)([\w.]+\._check\(\)|check_invariants\(.+\))$", re.MULTILINE)
+"""Matches the internal call that ends many fixtures. It has no effect, so it is left out."""
 INTERNAL_FIXTURE = "uses_internal_names"
 """The fixture that each emptied fixture requests."""
 

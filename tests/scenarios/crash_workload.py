@@ -12,6 +12,8 @@ from minibroker import Broker, ManualClock, Properties
 from minibroker.events import Confirmed
 from minibroker.model.queues import Entry
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from faulty import FaultyFiles
     from minibroker.core.local import LocalConnection
@@ -53,7 +55,7 @@ class Guarantees:
 
     def check(self, broker: Broker) -> None:
         """Assert that a reopened broker meets the guarantees."""
-        broker._check()
+        check_invariants(broker)
         stored = {name: contents(broker, name) for name in QUEUES}
         for name in self.declared:
             assert stored[name] is not None, f"queue {name} is gone"

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import pytest
 
-from crash_workload import SEGMENT, Guarantees, run_workload
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock
+
+from .crash_workload import SEGMENT, Guarantees, run_workload
 
 DISK_STATES = 16
 """The number of possible disk states tested after each crash."""

@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from crash_workload import PERSISTENT, SEGMENT, contents
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.errors import InternalError, PublisherBlocked
 from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.model.queues import Entry
+
+from ..support.invariants import check_invariants
+from .crash_workload import PERSISTENT, SEGMENT, contents
 
 if TYPE_CHECKING:
     from minibroker.core.local import LocalConnection
@@ -82,12 +84,12 @@ class Publisher:
     def compare(self) -> None:
         """Reopen the broker, and assert that it is unchanged and has all confirmed messages."""
         self.drain_events()
-        self.broker._check()
+        check_invariants(self.broker)
         before = {name: contents(self.broker, name) for name in QUEUES}
         self.broker.close()
         assert not self.files.opened, "files are left open"
         with Broker(data=self.files, clock=ManualClock(), segment_size=SEGMENT) as again:
-            again._check()
+            check_invariants(again)
             assert {name: contents(again, name) for name in QUEUES} == before
         for name in QUEUES:
             stored = set(before[name] or ())

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from crash_workload import PERSISTENT, SEGMENT, contents
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import LogCorrupt, LogVersionUnknown
+
+from ..support.invariants import check_invariants
+from .crash_workload import PERSISTENT, SEGMENT, contents
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -81,7 +83,7 @@ def test_flipped_bit_is_harmless_or_detected(closed: bool, every: int) -> None:
         damaged = FaultyFiles(changed)
         try:
             with Broker(data=damaged, clock=ManualClock(), segment_size=SEGMENT) as broker:
-                broker._check()
+                check_invariants(broker)
                 found = {queue: contents(broker, queue) for queue in QUEUES}
         except LogCorrupt as error:
             assert error.file, f"{name}, {offset}"

@@ -20,6 +20,8 @@ from minibroker.storage.journal import checkpoint
 from minibroker.storage.segments.recovery import Recovery
 from minibroker.storage.segments.windows import disk_file_system
 
+from ..support.invariants import check_invariants
+
 pytestmark = pytest.mark.integration
 CYCLES = 10
 """Kills in each of the five runs."""
@@ -84,7 +86,7 @@ def stored_messages(directory: Path, copy: Path) -> dict[int, bool]:
     shutil.copytree(directory, copy)
     found: dict[int, bool] = {}
     with Broker(data=copy, segment_size=SEGMENT) as broker:
-        broker._check()
+        check_invariants(broker)
         if "q" not in broker.vhosts["/"].queues:
             return {}
         channel = broker.connect().channel()
@@ -93,7 +95,7 @@ def stored_messages(directory: Path, copy: Path) -> dict[int, bool]:
             assert number not in found, f"{number} twice"
             assert got.entry.message.body == b"%d " % number * (number % 50 + 1)
             found[number] = got.entry.redelivered
-        broker._check()
+        check_invariants(broker)
     return found
 
 

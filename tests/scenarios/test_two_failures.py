@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 
-from crash_workload import PERSISTENT, SEGMENT
 from faulty import MODIFYING, FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.errors import InternalError, PublisherBlocked
 from minibroker.events import Confirmed
 from minibroker.storage.inspection import check
+
+from ..support.invariants import check_invariants
+from .crash_workload import PERSISTENT, SEGMENT
 
 STEP = 13
 """The sampling interval for the 70,000 pairs of faults, even in an exhaustive run."""
@@ -109,7 +111,7 @@ class Workload:
         problems = check(files).problems
         assert not problems, problems[0]
         with Broker(data=files, clock=ManualClock(), segment_size=SEGMENT) as again:
-            again._check()
+            check_invariants(again)
             stored: list[int] = []
             channel = again.connect().channel()
             for queue in ("keep", "q"):

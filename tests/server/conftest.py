@@ -12,6 +12,7 @@ from minibroker.server import HostedServer, ServerSettings
 from minibroker.server.hosting import Address
 
 from ..broker.conftest import clock, make_broker
+from ..support.invariants import check_invariants
 from .pair import Client
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ def realtime_broker() -> Iterator[Broker]:
     """Yield a broker that uses the system clock."""
     with Broker(profile="rabbitmq-3.10") as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture
@@ -67,4 +68,4 @@ def frozen_broker(clock: ManualClock) -> Iterator[Broker]:
     """Yield a broker that uses a manual clock."""
     with Broker(profile="rabbitmq-3.10", clock=clock) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)

@@ -19,6 +19,7 @@ from minibroker.server.hosting import Address
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.invariants import check_invariants
 from ..support.raw_client import RawClient
 from .pair import publish_frames
 
@@ -34,7 +35,7 @@ def broker() -> Iterator[Broker]:
     """Yield a broker that uses the system clock."""
     with Broker() as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 def assert_serving(url: str) -> None:

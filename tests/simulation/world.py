@@ -19,6 +19,7 @@ from minibroker.storage.inspection import check
 
 from ..broker.durable_state import assert_usage_counts
 from ..storage.segments.faulty import MODIFYING, FaultyFiles
+from ..support.invariants import check_invariants
 from .clients import Client, declare
 from .model import Model
 from .queue_contents import ContentsReader
@@ -343,7 +344,7 @@ class World:
                 self.broker.sync()
             assert_usage_counts(self.broker)
             self.files.quiet = True
-            self.broker._check()
+            check_invariants(self.broker)
             self.files.quiet = False
         for name, contents in self.model.observed.items():
             assert contents.limit == contents.policy_limit, f"{name}: stale limit {contents.limit}"

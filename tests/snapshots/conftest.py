@@ -9,6 +9,8 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.snapshots import apply, take
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -35,7 +37,7 @@ def make_broker(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
 
     yield create
     for broker in brokers:
-        broker._check()
+        check_invariants(broker)
         broker.close()
 
 
@@ -58,7 +60,7 @@ def fork(make_broker: Callable[..., Broker], broker: Broker) -> Callable[..., Br
         snapshot = take(broker) if snapshot is None else snapshot
         restored = make_broker(**{"clock": ManualClock(FORK_START), **kwargs})
         apply(restored, snapshot)
-        restored._check()
+        check_invariants(restored)
         return restored
 
     return forked

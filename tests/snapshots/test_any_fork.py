@@ -11,6 +11,7 @@ from minibroker import Broker, ManualClock
 from minibroker.model.profile import PROFILES
 from minibroker.snapshots import apply, take
 
+from ..support.invariants import check_invariants
 from .contents import contents
 from .steps import STEPS, Driver, Step, topology
 
@@ -32,15 +33,15 @@ def test_fork_behaves_like_the_broker_without_its_connections(
         untouched = contents(broker)
         snapshot = take(broker)
         assert contents(broker) == untouched
-        broker._check()
+        check_invariants(broker)
         with Broker(clock=ManualClock(clock.now()), profile=profile) as fork:
             apply(fork, snapshot)
-            fork._check()
+            check_invariants(fork)
             driver.connection.close()
             assert contents(fork) == contents(broker)
             for _ in compared(broker, fork, after):
-                fork._check()
-                broker._check()
+                check_invariants(fork)
+                check_invariants(broker)
 
 
 def compared(broker: Broker, fork: Broker, steps: list[Step]) -> Iterator[None]:

@@ -13,6 +13,7 @@ from minibroker.model.profile import PROFILES
 from minibroker.snapshots import apply, take
 from minibroker.testing import TestBroker
 
+from ..support.invariants import check_invariants
 from .contents import bodies, contents
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def test_restore_replaces_the_state_and_closes_connections(
         broker.set_policy("p", ".*", {"max-length": 1})
         for _ in range(2):
             apply(broker, snapshot)
-            broker._check()
+            check_invariants(broker)
             assert contents(broker) == before
         assert other.closed
         with pytest.raises(ConnectionForced, match="restored from a snapshot"):
@@ -213,7 +214,7 @@ def test_restored_messages_are_not_recorded_as_published(broker: Broker, channel
             "expired",
             "expired",
         ]
-        restored._check()
+        check_invariants(restored)
 
 
 def test_administrative_changes_in_one_fork_do_not_affect_another(

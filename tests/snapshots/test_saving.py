@@ -17,6 +17,7 @@ from minibroker.model.queues.paged import Page
 from minibroker.snapshots import apply, take
 
 from ..broker.restarts import RestartableBroker
+from ..support.invariants import check_invariants
 from .contents import bodies, contents, entries
 
 
@@ -289,7 +290,7 @@ def test_snapshot_of_a_durable_broker_leaves_its_pages_on_disk(
     assert [isinstance(piece, Page) for _, _, piece in queues["q"].ready.pieces()] == pages
     expected = [b"%d" % number for number in range(count)]
     assert bodies(restored, "q") == bodies(restored, "s") == expected
-    world.broker._check()
+    check_invariants(world.broker)
     world.close()
 
 

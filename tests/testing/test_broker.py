@@ -13,6 +13,8 @@ from minibroker.clock import Clock
 from minibroker.errors import ConnectionForced
 from minibroker.testing import TestBroker, TestVHost, kit_vhost
 
+from ..support.invariants import check_invariants
+
 
 def pika_channel(url: str) -> tuple[pika.BlockingConnection, object]:
     connection = pika.BlockingConnection(pika.URLParameters(url))
@@ -131,7 +133,7 @@ def test_reset_closes_connections_and_clears_state_and_history() -> None:
         assert "x" not in broker.vhosts["/"].exchanges
         assert not broker.vhosts["/"].exchanges["amq.topic"].bindings
         assert broker.published() == []
-        broker._check()
+        check_invariants(broker)
 
 
 def test_fork_is_a_complete_and_independent_copy() -> None:

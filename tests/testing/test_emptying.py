@@ -8,6 +8,8 @@ from minibroker import Properties
 from minibroker.core.local import LocalConnection
 from minibroker.testing import NotSettled, TestBroker
 
+from ..support.invariants import check_invariants
+
 DEAD_LETTER_TO_JOBS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
 
 
@@ -37,7 +39,7 @@ def test_messages_and_history_are_removed(broker: TestBroker, application: Local
         broker.assert_queue(queue, ready=0)
     broker.clock.advance("1h")
     broker.assert_queue("jobs", ready=0, unacked=0)
-    broker._check()
+    check_invariants(broker)
 
 
 def test_clients_keep_consuming(broker: TestBroker, application: LocalConnection) -> None:

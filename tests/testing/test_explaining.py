@@ -15,6 +15,8 @@ from minibroker.model.explaining import Explanation, explain
 from minibroker.testing import TestBroker
 from minibroker.wire.properties import Properties
 
+from ..support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.model.vhost import VHost
@@ -103,7 +105,7 @@ def build(channel: Channel, declarations: list[ExchangeSpec], bound: list[Bindin
 def state(broker: TestBroker) -> object:
     """Return all state that `explain` could change by mistake."""
     vhost = broker.vhosts["/"]
-    vhost._check()
+    check_invariants(vhost)
     inner = [
         exchange.inner if isinstance(exchange, DelayedExchange) else exchange
         for exchange in vhost.exchanges.values()

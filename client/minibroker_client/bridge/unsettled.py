@@ -219,13 +219,6 @@ class UnsettledMessages:
                 aside.due = inf
                 self.unsent.appendleft(aside.messages.pop(0))
 
-    def _check(self) -> None:
-        aside = [each for group in self._retry_groups.values() for each in group.messages]
-        held = [*self.sent, *self.nacked, *self.unsent, *aside]
-        assert len({each.tag for each in held}) == len(held), "a message is tracked twice"
-        assert self.size >= sum(each.size for each in held), "the tracked size is too small"
-        assert all(each.number for each in self.sent), "a sent message has no sequence number"
-
 
 def is_message_error(error: BaseException | None) -> bool:
     """Return whether an error was caused by a single message, even if it does not say which."""

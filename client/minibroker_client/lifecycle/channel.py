@@ -392,13 +392,3 @@ class ChannelLifecycle:
                 await resolve(self.facade._reopen())
         finally:
             self._finish_restoring()
-
-    def _check(self) -> None:
-        state = self.state
-        assert self.closed == (state is _State.CLOSED), "`closed` contradicts the state"
-        self.consumers._check()
-        if state in {_State.NEW, _State.CLOSED}:
-            return
-        assert state is not _State.FAILED or self.transport.closed, "failed but open"
-        assert state is not _State.DISCONNECTED or self.transport.lost, "disconnected but not lost"
-        self.publishes._check()

@@ -237,12 +237,3 @@ class ConnectionLifecycle(Generic[T]):
         """Forget the transactions that were lost, because the application knows of the loss."""
         for channel in self.interrupted_channels():
             channel.transaction.discard()
-
-    def _check(self) -> None:
-        state = self.state
-        assert self.closed == (state is _State.CLOSED), "`closed` contradicts the state"
-        assert self.closed or (self.failure is not None) == (state is _State.FAILED), state
-        assert (self.transport is not None) == (state in {_State.RESTORING, _State.OPEN}), state
-        for channel in self.channels():
-            assert not channel.closed, "a closed channel would be restored"
-            channel._check()

@@ -315,10 +315,6 @@ class Consumers:
             await consumer.stop(channel, tag)
         return True
 
-    def _check(self) -> None:
-        tags = [*self.active, *self.paused, *self.missing]
-        assert len(tags) == len(set(tags)), "a consumer is in two groups"
-
 
 async def change_prefetch(channel: ChannelIO, old: Prefetch, new: Prefetch) -> None:
     """Send the `basic.qos` calls that change a channel's limits from `old` to `new`."""

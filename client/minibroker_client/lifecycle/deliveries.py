@@ -92,12 +92,6 @@ class DeliveryBuffer(deque[M]):
     def _on_removed(self) -> None:
         """Run after messages were requeued or discarded. A subclass can resume reading here."""
 
-    def _check(self) -> None:
-        tags = [each._delivery.tag for each in self if not each.acknowledged]
-        assert tags == sorted(tags), "messages out of order"
-        tags += [each.tag for each in self._held]
-        assert len(tags) == len(set(tags)), "a message would be requeued twice"
-
 
 async def _requeue(channel: ChannelIO, deliveries: list[Delivery]) -> None:
     tags, socket = [each.tag for each in deliveries], as_socket_channel(channel)

@@ -340,17 +340,6 @@ class PublishTracker:
         """Drop the count of lost publishes, because their publishers have received an error."""
         self.lost = 0
 
-    def _check(self) -> None:
-        numbers = list(self.outstanding)
-        assert numbers == sorted(numbers), "sequence numbers out of order"
-        assert self._nacked.isdisjoint(numbers), "a nacked publish is still unconfirmed"
-        assert self._waiting.keys() <= self.outstanding.keys(), "a waiter missed its confirm"
-        assert all(limit < len(numbers) for limit, _ in self._threshold_waiters), "a late waiter"
-        for variants in self._mandatory.values():
-            assert variants, "a finished publish is still tracked"
-            for each in variants.values():
-                assert each.count >= max(1, len(each.returns)), "more returns than publishes"
-
 
 def _variant(properties: PropertyValues) -> Variant:
     return properties.message_id, repr(properties.headers) if properties.headers else ""

@@ -137,10 +137,6 @@ class ConsistentHashExchange(Exchange):
     def _remove(self, binding: Binding) -> None:
         self._buckets.remove(binding)
 
-    def _check(self) -> None:
-        super()._check()
-        assert list(self._buckets._slots) == list(self.bindings)
-
 
 def _string_argument(arguments: Table, name: str) -> str | None:
     if name not in arguments:

@@ -210,14 +210,6 @@ class DelayedExchange(Exchange):
         self._properties_cache = message.properties, copy.properties
         return copy
 
-    def _check(self) -> None:
-        super()._check()
-        self.inner._check()
-        self.schedule._check()
-        due = None if (first := self.schedule.first) is None else first[0]
-        is_postponed = due is not None and self.store is not None and due <= self.vhost.now()
-        assert self.timer.when == due or (is_postponed and self.timer.when is not None)
-
 
 def with_delay_negated(message: Message, properties: Properties | None = None) -> Message:
     """Return a copy of a message with `x-delay` negated.

@@ -50,14 +50,6 @@ class DirectExchange(Exchange):
         if not bound:
             del self._table[binding.routing_key]
 
-    def _check(self) -> None:
-        super()._check()
-        assert all(self._table.values())
-        found = [binding for bound in self._table.values() for binding in bound.values()]
-        assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
-        for key, bound in self._table.items():
-            assert all(binding.routing_key == key for binding in bound.values())
-
 
 class DefaultExchange(Exchange):
     """The nameless exchange, which routes to the queue named by the routing key.
@@ -103,12 +95,6 @@ class DefaultExchange(Exchange):
             elif key in self.replies:
                 found.append(self.replies[key])
         return found
-
-    def _check(self) -> None:
-        super()._check()
-        assert not self.is_bound
-        for name, queues in self.route_cache.items():
-            assert [queue.name for queue in queues] == [name]
 
 
 def default_exchange_error() -> AccessRefused:

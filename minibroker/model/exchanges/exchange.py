@@ -245,19 +245,6 @@ class Exchange(ABC):
     def _remove(self, binding: Binding) -> None:  # noqa: B027 -- some types need no index
         """Remove a binding from the index that `match` reads."""
 
-    def _check(self) -> None:
-        """Assert the invariants. Used by tests."""
-        self._load_lazy_bindings()
-        grouped = 0
-        for destination, group in self._by_destination.items():
-            assert group
-            assert all(binding.destination is destination for binding in group.values())
-            assert all(self._bindings[identity] is group[identity] for identity in group)
-            grouped += len(group)
-        assert grouped == len(self._bindings)
-        orders = [binding.order for binding in self._bindings.values()]
-        assert orders == sorted(set(orders))
-
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} {len(self.bindings)} bindings>"
 

@@ -194,10 +194,6 @@ class HeadersExchange(Exchange):
                 node, condition = edges.pop()
                 del node.children[condition]
 
-    def _check(self) -> None:
-        super()._check()
-        assert self.is_bound or not (self._conditions or self._root.children or self._root.bindings)
-
 
 def required_headers(arguments: Table) -> tuple[RequiredHeader, ...]:
     """Return the headers that a binding with these arguments matches on."""

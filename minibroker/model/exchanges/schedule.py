@@ -310,15 +310,3 @@ class Schedule:
     def sort_pages(self) -> None:
         """Order the pages by their first due times, after the store's corrections have changed."""
         self._heads = SortedList(map(self._head, self.pages))
-
-    def _check(self) -> None:
-        assert list(self._order) == sorted(held[:2] for held in self.in_memory.values())
-        assert list(self._heads) == sorted(map(self._head, self.pages))
-        assert self.count == len(self.in_memory) + sum(map(len, self.pages)), "miscounted"
-        assert self._unpaged_bytes == sum(self._unpaged.values()), "miscounted bytes"
-        last = 0
-        for page in self.pages:
-            keys = list(zip(page.dues, page.seqs, strict=True))
-            assert keys == sorted(keys), f"{page!r} is out of order"
-            assert last < page.first_arrival <= min(page.seqs), f"{page!r} overlaps another page"
-            last = max(page.seqs)

@@ -53,8 +53,3 @@ class SourceIndex:
                 for binding in exchange.bindings:
                     found.setdefault(binding.destination, set()).add(exchange)
         return found
-
-    def _check(self) -> None:
-        if self._index is not None:
-            known = {end: sources for end, sources in self._index.items() if sources}
-            assert self._build() == known

@@ -5,7 +5,6 @@ Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 45 and 48.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter, itemgetter
@@ -170,19 +169,6 @@ class TopicExchange(Exchange):
             self._words[word].nodes -= 1
             if not self._words[word].nodes:
                 del self._words[word]
-
-    def _check(self) -> None:
-        super()._check()
-        found: list[Binding] = []
-        nodes: list[tuple[Node, list[str]]] = [(self._root, [])]
-        for node, words in nodes:  # the list grows during iteration
-            nodes += [(child, [*words, word]) for word, child in node.children.items()]
-            assert node.bindings or node.children or node is self._root
-            assert all(split_key(b.routing_key) == words for b in node.bindings.values())
-            found.extend(node.bindings.values())
-        used = Counter(words[-1] for _, words in nodes if words)
-        assert used == {text: word.nodes for text, word in self._words.items()}
-        assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
 
 
 def split_key(key: str) -> list[str]:

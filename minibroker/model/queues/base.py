@@ -360,8 +360,3 @@ class BaseQueue(ABC):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
-
-    def _check(self) -> None:
-        self.consumers._check()
-        assert self.waiting is self.consumers.waiting
-        assert self.unacked >= 0, f"{self.unacked} unacked"

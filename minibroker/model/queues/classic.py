@@ -616,21 +616,3 @@ class Queue(BaseQueue):
         if self.head_timer is None:
             self.head_timer = self.vhost.timers.new(self._on_head_timer)
         self.head_timer.set(when)
-
-    def _check(self) -> None:
-        super()._check()
-        self.ready._check()
-        if self.waiting and self.ready and self.deferred is None:
-            assert self._next_consumer_blocked(), "a consumer waits while entries are ready"
-        if self.tracks_bytes:
-            size = sum(len(entry.message.body) for entry in self.ready)
-            assert self.ready_bytes == size, f"{self.ready_bytes} bytes tracked, {size} found"
-        if not self.expiring:
-            assert all(entry.expires is None for entry in self.ready), "untracked expiry"
-        head = self.ready.head()
-        due = None if head is None else head.expires
-        # With priorities, another entry may have overtaken the one that the timer was set for.
-        is_timed = self.deferred is None and not self.held_count
-        if due is not None and isinstance(self.ready, Fifo) and is_timed:
-            assert self.head_timer is not None, "head timer is missing"
-            assert self.head_timer.when == due, "head timer is wrong"

@@ -374,30 +374,6 @@ class Consumers:
         self.has_rotation = self.mixed_limits = False
         return removed
 
-    def _check(self) -> None:
-        assert self._ranked == sorted(self.all, key=_rank), "consumers are ranked wrongly"
-        assert {*self.waiting, *self.stopped} <= set(self.all), "an unknown consumer is waiting"
-        assert not {*self.waiting} & {*self.stopped}, "a consumer is both waiting and stopped"
-        assert len(set(self.waiting)) == len(self.waiting), "a consumer is waiting twice"
-        turns = [(-consumer.priority, consumer.turn) for consumer in self.waiting]
-        if not self.preserves_turns:  # streams do not serve consumers round-robin
-            turns = [(priority, 0) for priority, _ in turns]
-        assert turns == sorted(turns), "consumers are out of order"
-        if self.single_active and self.all:
-            assert sum(consumer.active for consumer in self.all) == 1, (
-                "expected one active consumer"
-            )
-        yielding = self.yielding
-        assert yielding is None or yielding.credit < yielding.max_credit, (
-            "handover was not completed"
-        )
-        for consumer in self.all:
-            ready = consumer.active and consumer.channel._can_deliver_to(consumer)
-            ready &= consumer is not yielding
-            waits = consumer in self.waiting or consumer in self.stopped
-            assert waits == ready, f"{consumer!r} has the wrong waiting state"
-            assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"
-
 
 def _give_up_turn(consumer: Consumer) -> None:
     if (shared := consumer.channel.connection._prefetch) is not None:

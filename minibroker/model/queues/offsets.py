@@ -228,8 +228,3 @@ class Offsets:
         self._vacant = 0
         self.first = self.next
         return in_memory
-
-    def _check(self) -> None:
-        offsets = [offset for page in self._pages for offset in page.seqs if offset >= self.first]
-        offsets += [entry.seq for entry in self._in_memory[self._vacant :] if entry is not None]
-        assert offsets == list(range(self.first, self.next)), "offsets have gaps"

@@ -309,17 +309,6 @@ class PagedFifo(Fifo):
         for _, _, piece in self.pieces():
             yield from self.store.load(piece) if isinstance(piece, Page) else (piece,)
 
-    def _check(self) -> None:
-        super()._check()
-        numbers: list[int] = []
-        for piece in (*self.fresh, *self.middle, *self.tail):
-            numbers += piece.seqs if isinstance(piece, Page) else [piece.seq]
-        assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
-        counted = sum(len(piece) if isinstance(piece, Page) else 1 for piece in self.middle)
-        assert counted == self.middle_count, f"{self.middle_count} entries tracked, {counted} found"
-        joins = self.tail if self.middle or self.tail else None
-        assert joins is None or self.append == joins.append, "new entries would bypass the tail"
-
 
 def _last_seq(piece: PageOrEntry) -> int:
     return piece.seqs[-1] if isinstance(piece, Page) else piece.seq

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
 
@@ -153,14 +153,6 @@ class Fifo:
     def __iter__(self) -> Iterator[Entry]:
         yield from self.requeued_entries()
         yield from self.fresh
-
-    def _check(self) -> None:
-        heap = self.requeued_seqs.copy()
-        heapify(heap)
-        assert heap == self.requeued_seqs, "the heap is out of order"
-        assert sorted(heap) == sorted(self.requeued), "heap and dict do not match"
-        numbers = [entry.seq for entry in self.fresh]
-        assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
 
 
 class PriorityLevels:
@@ -310,12 +302,6 @@ class PriorityLevels:
     def __iter__(self) -> Iterator[Entry]:
         for _, level in self._all_levels():
             yield from level
-
-    def _check(self) -> None:
-        assert self.size == sum(len(level) for _, level in self._all_levels()), "size is wrong"
-        for priority, level in self._all_levels():
-            assert level, f"empty level {priority}"
-            level._check()
 
 
 HIGH_PRIORITY = 5

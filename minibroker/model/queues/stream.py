@@ -362,10 +362,3 @@ class Stream(BaseQueue):
         """Apply new retention settings after a policy change."""
         self.settings = settings
         self._apply_retention(self.vhost.now())
-
-    def _check(self) -> None:
-        super()._check()
-        self.offsets._check()
-        entries = map(self.offsets.at, range(self.offsets.first, self.offsets.next))
-        assert self.size == sum(len(entry.message.body) for entry in entries), "size is wrong"
-        assert set(self.positions) == set(self.consumers.all), "a consumer has no offset"

@@ -515,17 +515,6 @@ class Log:
         self._close_active_file()
         self._readers.close()
 
-    def _check(self) -> None:
-        position = 0
-        for segment in self.segments:
-            segment._check()
-            assert segment.base >= position, f"{segment!r} overlaps the previous segment"
-            position = segment.end
-        assert self.synced <= self.end, "synced beyond the end"
-        assert self.broken or not self.segments or position == self.end, (
-            "the last segment does not end at the end of the log"
-        )
-
 
 def truncate_segment(files: FileSystem, segment: Segment) -> None:
     """Truncate a dense segment's file to its valid content, ignoring errors.

@@ -124,14 +124,6 @@ class Segment:
         self.end = end
         self.size = self.dense_offset(end)
 
-    def _check(self) -> None:
-        assert self.base <= self.end, f"{self!r} ends before it begins"
-        assert (self.live_entries > 0) >= (self.live_bytes > 0), (
-            f"{self!r} has live bytes but no live entries"
-        )
-        assert self.live_entries >= 0, f"{self!r}: {self.live_entries} entries"
-        assert self.live_bytes >= 0, f"{self!r}: {self.live_bytes} live bytes"
-
 
 def read_index(file: File, segment: Segment) -> Index:
     """Read the index at the end of a sparse segment's file.

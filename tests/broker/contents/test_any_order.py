@@ -9,6 +9,7 @@ import pytest
 
 from minibroker import Properties
 
+from ...support.invariants import check_invariants
 from ..durable_state import assert_usage_counts
 from ..restarts import RestartableBroker, persistent
 
@@ -55,7 +56,7 @@ def test_removing_any_messages_keeps_the_rest_in_order(
             body for body, number in zip(before[0], numbers, strict=True) if number not in chosen
         ]
         assert sorted(after[0] + after[1]) == sorted(before[0] + before[1])
-        broker._check()
+        check_invariants(broker)
         if random.random() < 0.2:
             world.compact()
     assert sorted(peek_bodies(world.broker, "from") + peek_bodies(world.broker, "to"), key=int) == [

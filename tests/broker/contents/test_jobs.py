@@ -19,6 +19,8 @@ from minibroker_client import Queue, RpcClient
 from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
 from minibroker_client.workers.rpc import job_control
 
+from ...support.invariants import check_invariants
+
 DAY = 86_400
 RETRY = {"x-original-queue": "jobs", "x-retry-count": 1}
 
@@ -89,7 +91,7 @@ def test_job_that_moves_during_the_search_is_cancelled(broker, rpc, delay, secon
         assert result == (1, False)
     assert after > 5
     assert vhost.queues["jobs"].listener is None
-    broker._check()
+    check_invariants(broker)
 
 
 def test_copy_that_a_consumer_requeues_during_the_search_is_not_missed(broker, channel):
@@ -194,7 +196,7 @@ def test_due_job_that_cannot_enter_its_queue_is_listed_and_cancelled(
     assert ids(broker.contents.delayed_jobs("jobs")) == ["a"]
     assert broker.contents.cancel_job("jobs", "a")
     assert ids(broker.contents.delayed_jobs("jobs")) == []
-    broker._check()
+    check_invariants(broker)
 
 
 def test_retry_that_waits_for_disk_space_is_cancelled(tmp_path, monkeypatch):
@@ -369,7 +371,7 @@ def test_due_retry_that_cannot_enter_its_queue_is_listed_and_purged(
     broker.clock.advance(1)
     assert states(rpc) == {"a": "ready", "b": "retrying"}
     assert (rpc.purge("jobs"), states(rpc)) == (2, {})
-    broker._check()
+    check_invariants(broker)
 
 
 @pytest.mark.parametrize(("state", "kept"), [("ready", "retrying"), ("retrying", "ready")])
@@ -385,7 +387,7 @@ def test_quorum_queue_s_own_delayed_retry_is_a_retrying_job(state, kept):
         channel.nack(channel.get("jobs").entry.tag)
         assert states(rpc) == {"ready": "ready", "retrying": "retrying"}
         assert (rpc.purge("jobs", state), states(rpc)) == (1, {kept: kept})
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.mark.parametrize("obstacle", ["no longer exists", "is full"])
@@ -421,7 +423,7 @@ def test_purging_all_delay_queues_cancels_the_jobs_in_timers(tmp_path):
         names = [name for name in broker.vhosts["/"].queues if name.startswith("jobs.delay")]
         assert sum(map(channel.purge_queue, names)) == 1402
         rpc.send("jobs", 0, delay=DAY, message_id="later")
-        broker._check()
+        check_invariants(broker)
     with RpcClient(tmp_path.as_uri()) as rpc:
         assert (states(rpc), rpc.job_counts("mail")["delayed"]) == ({"later": "delayed"}, 1)
 

@@ -17,6 +17,7 @@ from minibroker.model.queues import Entry
 from minibroker.model.queues.paged import PAGE_ENTRIES
 from minibroker.wire.amqp import encode_properties
 
+from ...support.invariants import check_invariants
 from ..restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ def test_all_messages_move_in_order_and_survive_a_restart(
     world.broker.sync()
     moved = world.broker.contents.move("from", "to")
     assert (moved.count, moved.left) == (5 * PAGE_ENTRIES, {})
-    world.broker._check()
+    check_invariants(world.broker)
     broker = restart()
     assert bodies(broker, "from") == []
     assert bodies(broker, "to") == [str(number) for number in range(5 * PAGE_ENTRIES)]
@@ -116,7 +117,7 @@ def test_moving_selected_messages_leaves_the_rest_unchanged(
     moved = world.broker.contents.move("from", "to", numbers=[*chosen, 2])
     assert moved.count == len(chosen) - 1
     assert moved.left == {"the message is no longer in the queue, or is unacked": 1}
-    world.broker._check()
+    check_invariants(world.broker)
     world.checkpoint()
     broker = restart()
     assert bodies(broker, "to") == [str(number - 1) for number in chosen[:-1]]
@@ -139,7 +140,7 @@ def test_requeued_messages_are_moved_but_unacked_ones_are_not(
     assert broker.contents.move("from", "to", numbers=[2, 4, 6]).count == 2
     assert bodies(broker, "to") == ["1", "5"]
     assert bodies(broker, "from") == ["0", "2", "4"]
-    broker._check()
+    check_invariants(broker)
     assert broker.contents.move("from", "to").count == 3
 
 
@@ -342,11 +343,11 @@ def test_expiry_still_applies_to_moved_and_remaining_messages(
     for number, ttl in enumerate(("1000", "3000", "9000")):
         channel.publish("", "from", b"%d" % number, Properties(expiration=ttl))
     broker.contents.move("from", "to", numbers=[1])
-    broker._check()
+    check_invariants(broker)
     assert broker._next_deadline() == clock.now() + 1000  # the moved message's TTL
     clock.advance("3s")
     assert (bodies(broker, "from"), bodies(broker, "to")) == (["2"], [])
-    broker._check()
+    check_invariants(broker)
 
 
 def test_consumer_of_the_target_receives_moved_messages(broker: Broker, channel: Channel) -> None:

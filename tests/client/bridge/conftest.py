@@ -13,6 +13,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import BridgeLink
 
+from ...support.invariants import check_invariants
 from ...support.proxy import Proxy
 from ...support.waiting import TIMEOUT
 
@@ -60,7 +61,7 @@ def near() -> Iterator[BrokerEnd]:
         side = BrokerEnd(broker)
         with side.connection:
             yield side
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture
@@ -70,7 +71,7 @@ def far() -> Iterator[BrokerEnd]:
         side = BrokerEnd(broker)
         with side.connection:
             yield side
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.model_channel import MemoryChannel
 
+from ...support.client_invariants import check_invariants
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
 from .conftest import BrokerEnd, MakeLink
@@ -38,7 +39,7 @@ def running(link: BridgeLink, kind: type[Forwarder] = Forwarder, **more: Any) ->
         forwarder.stop()
         thread.join(20)
         assert not thread.is_alive()
-        forwarder._held._check()
+        check_invariants(forwarder._held)
 
 
 @pytest.mark.integration

@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.unsettled import UnsettledMessages
 
+from ...support.client_invariants import check_invariants
+
 
 def message(tag: int, key: str = "k", level: int = 0) -> OutgoingMessage:
     return OutgoingMessage(tag, key, b"", {"message_id": str(tag)}, size=10, level=level)
@@ -23,7 +25,7 @@ def held(sent: int, unsent: int) -> UnsettledMessages:
         outgoing = unsettled.unsent.popleft()
         outgoing.number = tag
         unsettled.sent.append(outgoing)
-    unsettled._check()
+    check_invariants(unsettled)
     return unsettled
 
 
@@ -41,7 +43,7 @@ def test_confirmed_messages_are_removed_and_the_rest_is_republished_in_order(
     assert [(outgoing.tag, ok) for outgoing, ok in found] == expected
     unanswered = [tag for tag, ok in enumerate(answers, 1) if ok is None]
     assert tags(state.reset_sent()) == unanswered
-    state._check()
+    check_invariants(state)
     assert tags(state.unsent) == unanswered + [len(answers) + 1 + each for each in range(unsent)]
 
 
@@ -110,7 +112,7 @@ def test_a_rejected_message_is_overtaken_and_retried() -> None:
     state.retry_due(10.0)
     state.on_confirmed(state.unsent.popleft())
     assert state.aside == 0
-    state._check()
+    check_invariants(state)
 
 
 def test_messages_with_a_rejected_routing_key_wait_in_order() -> None:

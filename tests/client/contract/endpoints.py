@@ -17,6 +17,7 @@ from minibroker_client.aio.shells import directory as directory_shell
 from minibroker_client.exceptions import NotFound, ResourceLocked
 from minibroker_client.transport import dialling, get_transport, register
 
+from ...support.invariants import check_invariants
 from ...support.proxy import Proxy
 from ...support.servers.shared import rabbitmq_vhost, shared_server
 from ..backends.namespaces import HOWTO_KIND, KINDS, howto_driver, url_of
@@ -221,7 +222,7 @@ def _endpoint(stack: ExitStack, transport: str) -> Endpoint:
         return SharedEndpoint(stack)
     if transport in {"amqp", "minibroker"}:
         broker = stack.enter_context(Broker())
-        stack.callback(broker._check)
+        stack.callback(check_invariants, broker)
         server = stack.enter_context(broker.listen())
         return ProxiedEndpoint(stack, server.url if transport == "amqp" else server.native_url)
     if transport == "rabbitmq":

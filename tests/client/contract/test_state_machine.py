@@ -42,6 +42,7 @@ from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.lifecycle.steps import TRANSPORT_ERRORS, resolve, run
 from minibroker_client.transport.model_channel import MemoryChannel
 
+from ...support.client_invariants import check_invariants
 from ...support.hanging import disable_watchdog
 from ..protocol.pair import PROTOCOLS
 from .clients import AsyncioClient, BlockingClient
@@ -485,8 +486,8 @@ class ClientMachine(Harness):
 
     @invariant()
     def check(self):
-        self.broker._check()
-        self.lifecycle._check()
+        check_invariants(self.broker)
+        check_invariants(self.lifecycle)
         self.check_closed_stays_closed()
         self.check_messages()
         if self.is_idle:
@@ -521,7 +522,7 @@ class ClientMachine(Harness):
         assert at_broker == len(self.open_channels()), "a transport channel has leaked"
         for channel in self.channels:
             lifecycle = channel.real._lifecycle
-            lifecycle._check()
+            check_invariants(lifecycle)
             assert lifecycle.closed == channel.closed
             assert not lifecycle.publishes._mandatory
             if state == "OPEN":
@@ -550,7 +551,7 @@ class ClientMachine(Harness):
         owned = [each.message for each in self.held if not each.raw.closed]
         for channel in self.open_channels():
             for iterator in channel.iterators:
-                iterator._messages._check()
+                check_invariants(iterator._messages)
                 owned += iterator._messages
         unacked = Counter(each.message.body for each in self.vhost.unacked_entries())
         assert unacked == Counter(each.body for each in owned)

@@ -15,6 +15,7 @@ from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
 from minibroker_client.lifecycle.steps import run
 
+from ...support.client_invariants import check_invariants
 from .fakes import FakeChannel, FakeConnection, FakeFacade, open_channel, run_interrupted
 
 # The state after each event. A dash marks an illegal pair.
@@ -87,7 +88,7 @@ def test_an_event_leads_to_the_expected_state_or_is_rejected(policy, state, even
     else:
         send(channel, event)
         assert channel.state.name == EXPECTED[state, event]
-    channel._check()
+    check_invariants(channel)
 
 
 def test_an_error_before_the_channel_is_open_changes_nothing(policy):
@@ -142,7 +143,7 @@ def test_a_rejected_consumer_does_not_prevent_restoring_the_others(policy):
     assert channel.state is ChannelState.OPEN
     assert channel.transport.consumers == set(channel.consumers.active) == {"a", "b"}
     assert list(channel.consumers.missing) == ([] if policy is BLOCKING else ["gone"])
-    connection._check()
+    check_invariants(connection)
 
 
 @pytest.mark.parametrize("cancelled", ["a", "b"])

@@ -18,6 +18,7 @@ from minibroker_client.lifecycle.connection import (
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
 from minibroker_client.lifecycle.steps import run
 
+from ...support.client_invariants import check_invariants
 from .fakes import FakeConnection, open_channel, run_interrupted
 
 # The state after each event. A dash marks an illegal pair.
@@ -58,7 +59,7 @@ def call_in_state(state, action):
 
     def act():
         assert lifecycle.state.name == state
-        lifecycle._check()
+        check_invariants(lifecycle)
         action(lifecycle)
         raise Done
 
@@ -161,7 +162,7 @@ def test_closing_at_any_point_of_a_reconnect_is_final(policy, is_first):
     for lifecycle, transport in interrupted_reconnects(ConnectionLifecycle.close, policy, is_first):
         assert lifecycle.state is ConnectionState.CLOSED
         assert transport.closed
-        lifecycle._check()
+        check_invariants(lifecycle)
 
 
 @pytest.mark.parametrize("is_first", [True, False])
@@ -174,4 +175,4 @@ def test_a_connection_recovers_after_a_drop_at_any_point_of_a_reconnect(is_first
         assert lifecycle.state is ConnectionState.OPEN
         consumers = [each.transport.consumers for each in lifecycle.channels()]
         assert consumers == ([] if is_first else [{"jobs"}])
-        lifecycle._check()
+        check_invariants(lifecycle)

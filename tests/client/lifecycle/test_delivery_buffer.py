@@ -13,6 +13,7 @@ from minibroker_client.lifecycle.consumers import stop_consumer
 from minibroker_client.lifecycle.deliveries import DeliveryBuffer
 from minibroker_client.lifecycle.steps import run
 
+from ...support.client_invariants import check_invariants
 from .fakes import FakeConnection
 
 
@@ -63,7 +64,7 @@ def test_each_message_leaves_exactly_once_and_in_order(steps):
         readable = [each for each in readable if each not in gone]
         unacked = {each: owner for each, owner in unacked.items() if each not in gone}
         assert (tags(buffer), raw.requeued) == (readable, [])
-        buffer._check()
+        check_invariants(buffer)
     assert all(each.acknowledged for each in buffer)
 
 

@@ -16,6 +16,7 @@ from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle.publishes import PublishTracker
 from minibroker_client.transport.base import Returned
 
+from ...support.client_invariants import check_invariants
 from ...support.counting import lines
 
 
@@ -34,7 +35,7 @@ def returned(body=b"x", message_id=None, **headers):
 
 
 def assert_empty(tracker):
-    tracker._check()
+    check_invariants(tracker)
     values = {name: getattr(tracker, name) for name in PublishTracker.__slots__}
     assert not {name for name, value in values.items() if hasattr(value, "__len__") and value}
 
@@ -90,7 +91,7 @@ def test_each_publish_ends_exactly_once(steps):
             if is_covered and outcome == "lost":
                 expected[each] = ok
         assert len(tracker) == list(expected.values()).count("lost")
-        tracker._check()
+        check_invariants(tracker)
     tracker.abandon()
     tracker.abandon()
     assert sorted(ended) == list(expected.items())

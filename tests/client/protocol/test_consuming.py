@@ -13,6 +13,7 @@ from minibroker.wire.amqp.spec import BasicConsume, BasicRecover, QueueDeclare, 
 from minibroker_client.exceptions import LeaseLost, NotFound, PreconditionFailed
 from minibroker_client.protocol.deliveries import Route, SocketDelivery, Subscription
 
+from ...support.invariants import check_invariants
 from .pair import PROTOCOLS, Pair
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ def test_settling_in_any_order_settles_the_right_messages(
             if data.draw(st.booleans()):
                 assert unacked(pair) == left
         assert unacked(pair) == []
-        broker._check()
+        check_invariants(broker)
 
 
 def test_nack_and_ack_support_multiple(pair: Pair, channel: ProtocolChannel) -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from minibroker import Broker
 
+from ...support.invariants import check_invariants
 from ...support.proxy import Proxy
 from ...support.servers.base import AmqpServer
 from ...support.servers.rabbitmq import RabbitMQServer
@@ -27,7 +28,7 @@ def real_broker() -> Iterator[Broker]:
     """Yield a broker on the real clock."""
     with Broker() as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 
+from ...support.invariants import check_invariants
 from .simulation import SimulatedLoop, Simulation
 
 FAULTS = {"no faults": [], "stops": ["stop"], "resets": ["reset"]}
@@ -26,6 +27,6 @@ def test_workers_keep_their_promises(imitates_rabbitmq, faults, seed, monkeypatc
         with monkeypatch.context() as patch:
             patch.setattr(time, "time", lambda: 1e9 + loop.time())
             runner.run(simulation.run(ticks=240))
-        broker._model._check()
+        check_invariants(broker._model)
     assert not simulation.broken, "\n".join(map(" ".join, simulation.broken.items()))
     assert sum(job.is_done for job in simulation.jobs.values()) > 50

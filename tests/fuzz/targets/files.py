@@ -16,6 +16,7 @@ from minibroker.management.errors import ApiError
 from minibroker.management.routes.definitions import form_file
 from minibroker_client.bridge import Bridge, LinkError, read_links
 
+from ...support.invariants import check_invariants
 from ..target import Target
 
 EXPORT = Path(__file__).parents[2] / "management" / "rabbitmq-3.10.json"
@@ -73,7 +74,7 @@ def import_and_export(data):
             assert str(error).isprintable()
             raise
         assert "".join(changes.lines()).isprintable()
-        broker._check()
+        check_invariants(broker)
         exported = json.dumps(export_definitions(broker), allow_nan=False, ensure_ascii=False)
     with Broker(clock=ManualClock()) as other:
         try:

@@ -16,6 +16,7 @@ from minibroker_client.exceptions import MiniBrokerClientError
 from minibroker_client.settings.parameters import Parameters
 
 from ...server.mqtt.mqtt_pair import Device
+from ...support.invariants import check_invariants
 from ..target import Target
 
 SEPARATOR = b"\xfe\xfd"
@@ -103,7 +104,7 @@ def serve(data):
         if not broker._model.flow_control.blocked:
             assert [each.body for each in watcher.publish("check/new", b"ok", 0)] == [b"ok"]
         assert not watcher.server.ending
-        broker._check()
+        check_invariants(broker)
 
 
 def convert(data):

@@ -20,6 +20,7 @@ from minibroker.wire.amqp1.records import MessageProperties
 from minibroker.wire.amqp1.sections import Sections
 from minibroker.wire.amqp1.values import Described, Symbol, decode, encode
 
+from ...support.invariants import check_invariants
 from ...support.pattern_cases import SAME
 from ..target import Target
 
@@ -115,7 +116,7 @@ def route(data):
         explained = explain(channel.vhost, "x", key, headers, max_work=MAX_WORK)
         channel.publish("x", key, b"", Properties(headers=headers))
         assert channel.vhost.queues["q"].message_count == len(explained.queues)
-        broker._check()
+        check_invariants(broker)
 
 
 ARGUMENTS = [
@@ -144,7 +145,7 @@ def use_arguments(data):
             with suppress(AMQPError):
                 channel.consume(queue, arguments=arguments)
                 channel.publish("", queue, b"")
-        broker._check()
+        check_invariants(broker)
 
 
 def sized(fields):

@@ -3,6 +3,7 @@
 from minibroker import Broker, ManualClock
 
 from ...server.stomp.stomp_pair import Stomp, encode, summary
+from ...support.invariants import check_invariants
 from ..target import Target
 
 TOKENS = [b"\0", b"\n", b"\r\n", b"\\c", b"\\", b":", b"%2F", b"/", b"true", b"content-length:"]
@@ -36,7 +37,7 @@ def serve(data):
         watcher.read()
         if not broker._model.flow_control.blocked:
             assert summary(watcher.send("SEND", b"ok", destination="/topic/check"))[-1] == b"ok"
-        broker._check()
+        check_invariants(broker)
 
 
 TARGETS = [Target("session", serve, seeds, (), TOKENS, inputs=100)]

@@ -8,6 +8,7 @@ import pytest
 
 from minibroker import Broker
 
+from ...support.invariants import check_invariants
 from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.servers.shared import reserved_server
 from .clients import CLIENTS
@@ -29,7 +30,7 @@ def setup_channel(url):
 def url():
     with Broker() as broker, broker.listen(port=0) as server:
         yield server.url.replace("//", "//guest:guest@")
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from ...support.counting import lines
+from ...support.invariants import check_invariants
 from ..helpers import entries, publish, ready
 
 QUORUM, SINGLE = {"x-queue-type": "quorum"}, {"x-single-active-consumer": True}
@@ -107,4 +108,4 @@ def test_room_is_neither_exceeded_nor_left_unused(broker, channel, seed):
             assert len(shared.unacked) == sum(len(own._unacked) for own in each.channels)
             assert not entries(each) or shared.room >= 0
             assert not shared.starved or shared.room <= 0
-        broker._model._check()
+        check_invariants(broker._model)

@@ -10,6 +10,8 @@ from minibroker import Broker, ManualClock
 from minibroker.model.credit import grant, is_drained, settle
 from minibroker.model.queues import Entry
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -21,7 +23,7 @@ def channel() -> Iterator[Channel]:
     """Yield a channel, and check its broker's invariants at teardown."""
     with Broker(clock=ManualClock()) as broker:
         yield broker.connect().channel()
-        broker._check()
+        check_invariants(broker)
 
 
 def tags(channel: Channel) -> list[int]:

@@ -8,6 +8,7 @@ from minibroker import Broker, ManualClock
 from minibroker.model.queues import Consumer
 
 from ...fuzz.cost import cost_of
+from ...support.invariants import check_invariants
 
 QUEUES = {
     "classic": {},
@@ -25,7 +26,7 @@ def cost_of_cancelling(count, arguments):
         tags = [channel.consume("q") for _ in range(count)]
         Random(1).shuffle(tags)
         cost = cost_of(lambda: [channel.cancel(tag) for tag in tags])
-        broker._check()
+        check_invariants(broker)
         return cost.steps
 
 
@@ -46,7 +47,7 @@ def cost_of_acking_with_distinct_priorities(count):
         for priority in range(count):
             channel.consume("q", arguments={"x-priority": priority})
         cost = cost_of(channel.ack, 0, True)
-        broker._check()
+        check_invariants(broker)
         return cost.steps
 
 

@@ -9,6 +9,8 @@ import pytest
 from minibroker.model.arguments import ConsumerSettings
 from minibroker.model.queues.consumers import UNLIMITED, Consumer, Consumers
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -39,7 +41,7 @@ def consumer_order(consumers: Consumers, count: int) -> str:
         tags += consumers.waiting[0].tag
         if len(consumers.waiting) > 1:
             consumers.rotate(consumers.waiting[0])
-        consumers._check()
+        check_invariants(consumers)
     return tags
 
 
@@ -79,7 +81,7 @@ def test_a_consumer_added_without_credit_waits_for_it(make: Make) -> None:
     consumers.add(consumer)
     assert consumer.paused
     assert not consumers.waiting
-    consumers._check()
+    check_invariants(consumers)
 
 
 def test_a_single_active_consumer_is_followed_by_the_next_in_line(make: Make) -> None:
@@ -95,7 +97,7 @@ def test_a_single_active_consumer_is_followed_by_the_next_in_line(make: Make) ->
     assert consumer_order(consumers, 2) == "33"
     consumers.remove(third)
     assert not consumers.waiting
-    consumers._check()
+    check_invariants(consumers)
 
 
 def test_removing_an_unknown_consumer_changes_nothing(make: Make) -> None:
@@ -103,7 +105,7 @@ def test_removing_an_unknown_consumer_changes_nothing(make: Make) -> None:
     consumers.add(make("a"))
     consumers.remove(make("b"))
     assert len(consumers) == 1
-    consumers._check()
+    check_invariants(consumers)
 
 
 def test_clear_returns_all_consumers_and_deactivates_them(make: Make) -> None:

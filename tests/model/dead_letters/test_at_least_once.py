@@ -9,6 +9,7 @@ import pytest
 from minibroker.model.queues import quorum
 from minibroker.wire.properties import Properties
 
+from ...support.invariants import check_invariants
 from ..helpers import drained, entries, next_message, publish, ready, rejected, taken
 
 STRATEGY = {"dead-letter-strategy": "at-least-once", "overflow": "reject-publish"}
@@ -271,7 +272,7 @@ def test_a_chain_of_limited_queues_delivers_every_letter_once_and_in_order(world
             channel = world.channel()
         elif ready(channel, "target"):
             received.append(next_message(channel, "target").body)
-        channel.vhost._check()
+        check_invariants(channel.vhost)
     for _ in sent:
         clock.advance("1s")
         received += drained(channel, "target")

@@ -19,6 +19,8 @@ from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import Properties
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -64,7 +66,7 @@ def bind() -> Callable[..., bool]:
         arguments: Table | None = None,
     ) -> bool:
         new = exchange.bind(Binding(exchange, destination, routing_key, arguments or {}))
-        exchange._check()
+        check_invariants(exchange)
         return new
 
     return bind_one

@@ -17,6 +17,8 @@ from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import Properties
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -77,9 +79,9 @@ def test_unbinding_removes_that_binding_only(
     bind(exchange, a, "1", {"n": 1})
     bind(exchange, b, "1", {"n": 1})
     assert exchange.unbind(a, "1", {"n": 1})
-    exchange._check()
+    check_invariants(exchange)
     assert exchange.unbind(b, "1", {"n": 1})
-    exchange._check()
+    check_invariants(exchange)
     assert [binding.destination for binding in exchange.bindings] == [a]
     assert matched(exchange, "1") == ["a"]
 
@@ -107,11 +109,11 @@ def test_removing_a_destination_removes_all_its_bindings(
         bind(exchange, a, key)
     bind(exchange, b, "1")
     assert exchange.unbind_all(a) == 3
-    exchange._check()
+    check_invariants(exchange)
     assert matched(exchange, "1") == ["b"]
     assert exchange.unbind_all(a) == 0
     assert exchange.unbind_all(b) == 1
-    exchange._check()
+    check_invariants(exchange)
     assert not exchange.is_bound
     assert matched(exchange, "1") == []
 
@@ -225,11 +227,11 @@ def test_ten_thousand_bindings_to_one_destination_are_removed_singly_or_at_once(
     a = declare(name="a")
     for number in range(1, 10_001):
         exchange.bind(Binding(exchange, a, str(number), {}))
-    exchange._check()
+    check_invariants(exchange)
     for number in range(1, 5_001):
         assert exchange.unbind(a, str(number), {})
     assert exchange.unbind_all(a) == 5_000
-    exchange._check()
+    check_invariants(exchange)
 
 
 MESSAGE = Message("x", "1", Properties(), b"")
@@ -256,7 +258,7 @@ def test_lazy_bindings_are_loaded_by_any_first_access(
     binding = Binding(declare(kind), declare("fanout", name="end"), "1", {})
     binding.source.bind_lazily(iter([binding]))
     assert ask(binding)
-    binding.source._check()
+    check_invariants(binding.source)
 
 
 # -- the reverse index
@@ -280,10 +282,10 @@ def test_the_source_index_tracks_binds_and_unbinds(
         sources.on_bind(source, destination)
     a.unbind(end, "2", {})
     sources.on_unbind(a, end)
-    sources._check()
+    check_invariants(sources)
     b.unbind(other, "1", {})
     sources.on_unbind(b, other)
-    sources._check()
+    check_invariants(sources)
     assert sources.pop(other) == set()
     assert sources.pop(end) == {a, b}
 
@@ -318,7 +320,7 @@ def test_every_type_makes_an_exchange_of_that_type(vhost: VHost) -> None:
         assert exchange.name == "x"
         assert (exchange.durable, exchange.auto_delete, exchange.internal) == (True, True, True)
         assert exchange.arguments == arguments
-        exchange._check()
+        check_invariants(exchange)
 
 
 @pytest.mark.semantics(42)

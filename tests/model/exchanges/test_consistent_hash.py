@@ -15,6 +15,8 @@ from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
 from minibroker.model.exchanges.consistent_hash import Buckets
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -102,7 +104,7 @@ def test_a_new_destination_takes_its_share_and_moves_nothing_else(
     assert 300 < len(moved) < 500
     exchange.unbind(newcomer, "1", {})
     assert spread(exchange, matched) == before
-    exchange._check()
+    check_invariants(exchange)
 
 
 @pytest.mark.semantics(54)

@@ -15,6 +15,7 @@ from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import Properties
 
+from ...support.invariants import check_invariants
 from ...support.timers import run_due
 
 if TYPE_CHECKING:
@@ -378,7 +379,7 @@ def run(vhost: VHost, until: int) -> None:
 def test_a_message_is_held_for_its_delay(vhost: VHost, released: list[Message]) -> None:
     exchange = delayed(vhost)
     assert exchange.hold(message(500, b"later"))
-    exchange._check()
+    check_invariants(exchange)
     assert exchange.held == 1
     assert vhost.timers.next == 1_500
     run(vhost, 1_499)
@@ -387,7 +388,7 @@ def test_a_message_is_held_for_its_delay(vhost: VHost, released: list[Message]) 
     assert [one.body for one in released] == [b"later"]
     assert exchange.held == 0
     assert vhost.timers.next is None
-    exchange._check()
+    check_invariants(exchange)
 
 
 def test_messages_are_released_by_time_and_then_by_arrival(
@@ -396,9 +397,9 @@ def test_messages_are_released_by_time_and_then_by_arrival(
     exchange = delayed(vhost)
     for delay, body in ((300, b"e"), (100, b"a"), (200, b"c"), (100, b"b"), (200, b"d")):
         assert exchange.hold(message(delay, body))
-        exchange._check()
+        check_invariants(exchange)
     run(vhost, 1_200)
-    exchange._check()
+    check_invariants(exchange)
     assert [one.body for one in released] == [b"a", b"b", b"c", b"d"]
     run(vhost, 9_999)
     assert released[-1].body == b"e"
@@ -497,7 +498,7 @@ def test_deleting_the_exchange_discards_its_held_messages(
     exchange = delayed(vhost)
     exchange.hold(message(5))
     exchange.delete()
-    exchange._check()
+    check_invariants(exchange)
     assert exchange.held == 0
     assert vhost.timers.next is None
     run(vhost, 99_999)
@@ -516,7 +517,7 @@ def test_an_exchange_deleted_during_a_release_stops_releasing(
     exchange.hold(message(5, b"a"))
     exchange.hold(message(5, b"b"))
     run(vhost, 99_999)
-    exchange._check()
+    check_invariants(exchange)
     assert [one.body for one in released] == [b"a"]
 
 
@@ -532,7 +533,7 @@ def test_a_message_held_during_a_release_waits_for_its_own_delay(
     exchange = delayed(vhost)
     exchange.hold(message(10, b"\0"))
     run(vhost, 1_020)
-    exchange._check()
+    check_invariants(exchange)
     assert [one.body for one in released] == [b"\0", b"\1"]
     assert vhost.timers.next == 1_030
 
@@ -551,7 +552,7 @@ def test_a_failing_release_leaves_the_remaining_messages_scheduled(
     exchange.hold(message(5, b"good"))
     with pytest.raises(ZeroDivisionError):
         run_due(vhost.timers, 1_005)
-    exchange._check()
+    check_invariants(exchange)
     run_due(vhost.timers, 1_005)
     assert [one.body for one in released] == [b"good"]
 

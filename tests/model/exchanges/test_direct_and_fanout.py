@@ -9,6 +9,7 @@ import pytest
 from minibroker.errors import AccessRefused
 from minibroker.model.exchanges import Binding, DefaultExchange
 
+from ...support.invariants import check_invariants
 from ..helpers import taken
 from .routes import make, reached, returned
 
@@ -66,7 +67,7 @@ def test_ten_thousand_bindings_of_one_key_are_matched_in_order(
     destinations = [declare(name=str(number)) for number in range(10_000)]
     for destination in destinations:
         exchange.bind(Binding(exchange, destination, "k", {}))
-    exchange._check()
+    check_invariants(exchange)
     assert matched(exchange, "k") == [destination.name for destination in destinations]
 
 
@@ -83,7 +84,7 @@ def test_the_default_exchange_rejects_bind_and_unbind(
         default.unbind(a, "a", {})
     assert default.unbind_all(a) == 0
     assert not default.is_bound
-    default._check()
+    check_invariants(default)
 
 
 def queue(named: Exchange) -> BaseQueue:
@@ -106,7 +107,7 @@ def test_the_default_exchange_matches_the_key_to_a_queue_name(
         [(default, "a", "a"), (default, "b", "b")]
     )
     assert not default.is_bound
-    default._check()
+    check_invariants(default)
 
 
 @pytest.mark.semantics(117)

@@ -21,6 +21,7 @@ from minibroker.wire.typed_values import RawLongString
 
 from ...fuzz.cost import cost_of
 from ...support.header_values import VALUES, matching
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -153,7 +154,7 @@ def test_an_invalid_x_match_is_rejected_and_nothing_is_bound(
         exchange.bind(Binding(exchange, exchange, "", {"x-match": mode, "a": 1}))
     assert str(caught.value) == f"Invalid x-match field {text}"
     assert not exchange.is_bound
-    exchange._check()
+    check_invariants(exchange)
 
 
 def test_destinations_come_once_per_binding_and_not_per_key(
@@ -360,7 +361,7 @@ def test_the_index_and_the_route_cache_agree_with_a_scan(channel: Channel, versi
             assert type(encoded) is EncodedProperties
     for queue, _, _ in bound:
         channel.delete_queue(queue)
-    exchange._check()
+    check_invariants(exchange)
 
 
 def test_nan_matches_nothing(channel: Channel) -> None:

@@ -7,6 +7,7 @@ import pytest
 from minibroker import Broker, Message, Properties
 
 from ...support.counting import calls
+from ...support.invariants import check_invariants
 
 
 def test_a_new_id_does_not_walk_the_bindings():
@@ -42,7 +43,7 @@ def test_cached_routes_equal_fresh_ones_while_bindings_change(seed):
             channel.bind_queue(*bindings[-1])
             if len(bindings) > 3:
                 channel.unbind_queue(*bindings.pop(0))
-            exchange._check()
+            check_invariants(exchange)
             for _ in range(40):
                 message = Message("events", key([*"ab123*#", ""]), Properties(), b"")
                 fresh = vhost.router.plan(exchange, message).queues

@@ -25,6 +25,7 @@ from minibroker.model.routing import HELD, ROUTE_CACHE_SIZE, Router
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN, Properties
 
+from ...support.invariants import check_invariants
 from ...support.timers import run_due
 
 
@@ -58,7 +59,7 @@ class StandaloneVHost:
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
         queues = self.router.route(exchange, message)
-        self.router._check()
+        check_invariants(self.router)
         return queues
 
     def _release(self, exchange: Exchange, _: Message, message: Message) -> None:
@@ -262,7 +263,7 @@ def test_the_route_cache_is_bounded(host: StandaloneVHost) -> None:
     assert x.route_cache == {"one more": (a,)}
     host.router.clear_cache()
     assert x.route_cache == {}
-    host.router._check()
+    check_invariants(host.router)
 
 
 def test_walk_bypasses_the_cache(host: StandaloneVHost) -> None:

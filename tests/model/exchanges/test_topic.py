@@ -20,6 +20,7 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN
 
 from ...fuzz.cost import cost_of
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -145,7 +146,7 @@ def test_rabbitmq_4_3_rejects_a_third_hash(vhost: VHost, key: str) -> None:
     with pytest.raises(PreconditionFailed, match="more than 2 '#' words"):
         topic.bind(Binding(topic, topic, key, {}))
     assert not topic.is_bound
-    topic._check()
+    check_invariants(topic)
 
 
 @pytest.mark.semantics(45)
@@ -191,7 +192,7 @@ def test_the_trie_agrees_with_the_specification_even_after_unbinding(
         destination = FanoutExchange(ExchangeDeclaration(pattern, "fanout"), VHOST)
         bound.append(Binding(topic, destination, pattern, {}))
         assert topic.bind(bound[-1])
-    topic._check()
+    check_invariants(topic)
     while True:
         expected = [b.destination for b in bound if reference(split(b.routing_key), split(key))]
         assert list(topic.match(Message("x", key, PLAIN, b""), (key,))) == expected
@@ -199,7 +200,7 @@ def test_the_trie_agrees_with_the_specification_even_after_unbinding(
             break
         gone = bound.pop(data.draw(st.integers(0, len(bound) - 1)))
         assert topic.unbind(gone.destination, gone.routing_key, {})
-        topic._check()
+        check_invariants(topic)
 
 
 # -- through a channel

@@ -15,6 +15,8 @@ from minibroker.model.message_size import ENTRY_BYTES
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import PLAIN
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -52,10 +54,10 @@ def test_flow_control_blocks_while_any_reason_is_set(recorder: FlowRecorder) -> 
     gate.block(DISK, lambda: "little")
     gate.unblock(MEMORY)
     assert gate.blocked
-    gate._check()
+    check_invariants(gate)
     gate.unblock(DISK)
     assert not gate.blocked
-    gate._check()
+    check_invariants(gate)
     assert recorder.interrupts == 1
 
 
@@ -157,7 +159,7 @@ def test_a_callback_may_block_again_and_re_register(recorder: FlowRecorder) -> N
     for _ in range(5):
         gate.unblock(MEMORY)
     assert called == [False] * 3
-    gate._check()
+    check_invariants(gate)
 
 
 def test_publishers_do_not_wait_for_a_permanent_reason(recorder: FlowRecorder) -> None:
@@ -166,7 +168,7 @@ def test_publishers_do_not_wait_for_a_permanent_reason(recorder: FlowRecorder) -
     assert gate.should_wait
     gate.call_when_unblocked(lambda: woken.append("woken"))
     gate.block(DISK, lambda: "b", permanent=True)
-    gate._check()
+    check_invariants(gate)
     assert (gate.blocked, gate.should_wait, woken, recorder.interrupts) == (
         True,
         False,
@@ -180,7 +182,7 @@ def test_publishers_do_not_wait_for_a_permanent_reason(recorder: FlowRecorder) -
     assert (gate.blocked, gate.should_wait) == (True, True)
     gate.unblock(MEMORY)
     assert (gate.blocked, gate.should_wait) == (False, False)
-    gate._check()
+    check_invariants(gate)
 
 
 def test_a_failing_callback_does_not_affect_other_publishers(recorder: FlowRecorder) -> None:
@@ -223,12 +225,12 @@ def test_a_body_counts_once_however_many_queues_hold_it(broker: Broker) -> None:
     assert alarm.used == 1000 + 3 * ENTRY_BYTES
     alarm.on_remove(three[0])
     assert alarm.used == 1000 + 2 * ENTRY_BYTES
-    alarm._check()
+    check_invariants(alarm)
     alarm.on_remove(three[1])
     alarm.on_remove(three[2])
     assert alarm.used == 0
     assert not alarm.refcounts
-    alarm._check()
+    check_invariants(alarm)
 
 
 def test_the_alarm_is_raised_above_the_limit_and_cleared_at_it(broker: Broker) -> None:
@@ -240,11 +242,11 @@ def test_the_alarm_is_raised_above_the_limit_and_cleared_at_it(broker: Broker) -
     assert publishers.notifications == []
     publishers.alarm.on_enqueue(second)
     assert publishers.notifications == [True]
-    publishers.alarm._check()
+    check_invariants(publishers.alarm)
     publishers.alarm.on_remove(second)
     assert publishers.notifications == [True, False]
     assert not publishers.alarm.active
-    publishers.alarm._check()
+    check_invariants(publishers.alarm)
 
 
 def test_the_alarm_notifies_once_however_far_above_the_limit(broker: Broker) -> None:

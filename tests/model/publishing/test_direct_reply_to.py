@@ -15,6 +15,7 @@ from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import PLAIN, Properties
 
+from ...support.invariants import check_invariants
 from ..helpers import delivered_bodies, entries
 
 if TYPE_CHECKING:
@@ -370,7 +371,7 @@ def test_without_a_consumer_a_reply_is_accepted_and_dropped(
     reply = ReplyQueue("token", channel.vhost)
     assert reply.push(REPLY)
     assert not connection.delivery_queue
-    reply._check()
+    check_invariants(reply)
 
 
 def test_with_a_consumer_a_reply_is_delivered_and_settled_immediately(
@@ -382,7 +383,7 @@ def test_with_a_consumer_a_reply_is_delivered_and_settled_immediately(
     assert (entry.message, entry.queue, entry.tag) == (REPLY, reply_queue, 1)
     assert not channel._unacked
     assert reply_queue.unacked == 0
-    reply_queue._check()
+    check_invariants(reply_queue)
 
 
 def test_a_reply_queue_never_has_ready_messages(

@@ -9,6 +9,7 @@ import pytest
 from minibroker import Broker, ManualClock, Properties
 
 from ...broker.restarts import RestartableBroker
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -73,7 +74,7 @@ def published(broker: Broker, arguments: dict[str, Any], exchange: str, together
                 channel.tx_commit()
         else:
             channel.tx_commit()
-    broker._check()
+    check_invariants(broker)
 
 
 @pytest.mark.parametrize("exchange", ["", "amq.fanout"])
@@ -89,7 +90,7 @@ def test_queue_contents_match_individual_publishes(
         published(broker, arguments, exchange, together)
         if logged:
             broker = world.restart()
-            broker._check()
+            check_invariants(broker)
         clock.advance("500ms")
         channel = broker.connect().channel()
         found = [drain_ready(channel, queue) for queue in ("dead", "r", "q")]
@@ -140,4 +141,4 @@ def test_messages_rejected_in_a_transaction_are_dead_lettered_at_commit(clock: M
         assert queues["dead"].message_count == 0
         channel.tx_commit()
         assert (queues["q"].unacked, queues["dead"].message_count) == (0, NUMBER)
-        broker._check()
+        check_invariants(broker)

@@ -11,6 +11,7 @@ from minibroker.errors import ChannelInvalid, NotFound, PreconditionFailed
 from minibroker.events import Returned
 from minibroker.model.queues import Entry
 
+from ...support.invariants import check_invariants
 from ..helpers import next_message, ready, returned_bodies, take_events
 
 if TYPE_CHECKING:
@@ -315,7 +316,7 @@ def test_credit_is_restored_at_the_commit(
     tx.consume("q")
     assert delivered(connection) == [(b"1", False)]
     tx.ack(1)
-    tx.vhost._check()
+    check_invariants(tx.vhost)
     assert delivered(connection) == []
     tx.tx_rollback()
     assert delivered(connection) == []

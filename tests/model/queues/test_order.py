@@ -12,6 +12,8 @@ from minibroker import PLAIN, Message, Properties
 from minibroker.model.queues.entry import Entry, ExtendedEntry
 from minibroker.model.queues.ready import Fifo, PriorityLevels, TwoPriorityLevels
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -73,7 +75,7 @@ def test_requeued_entries_return_to_their_original_positions(
             ready.requeue(back)
             model.append(back)
         model.sort(key=order)
-        ready._check()
+        check_invariants(ready)
         assert len(ready) == len(model)
         assert ready.head() is (model[0] if model else None)
         assert list(ready) == model
@@ -111,7 +113,7 @@ def test_a_quorum_queue_loses_nothing_and_delivers_requeued_entries_first(
             ready.requeue(returned)
             inside.add(returned)
             back.append(returned)
-        ready._check()
+        check_invariants(ready)
         assert set(ready) == inside
         assert len(ready) == len(inside)
     assert set(ready.clear()) == inside
@@ -162,7 +164,7 @@ def test_restored_entries_keep_their_order_ahead_of_new_ones(
 ) -> None:
     ready = kind()
     ready.restore(0, [entry(3), entry(5)])
-    ready._check()
+    check_invariants(ready)
     assert len(ready) == 2
     ready.append(entry(6))
     ready.requeue(entry(2))

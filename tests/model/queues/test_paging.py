@@ -22,6 +22,7 @@ from minibroker.wire.properties import PLAIN, Properties
 
 from ...broker.durable_state import assert_usage_counts
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -81,7 +82,7 @@ def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
         publish(channel, 1000)
         world.broker.sync()
         assert entries_in_memory(world) <= 2 * PAGE_ENTRIES
-        world.broker._check()
+        check_invariants(world.broker)
     assert len(fifo(world)) == 5000
     assert all(len(page) <= PAGE_ENTRIES for page in fifo(world).middle if isinstance(page, Page))
 
@@ -105,7 +106,7 @@ def test_paging_preserves_publish_order(world: RestartableBroker, channel: Chann
         world.broker.sync()
         publish(channel, 50)
         assert taken(channel, 300) == [next(expected) for _ in range(300)]
-        world.broker._check()
+        check_invariants(world.broker)
     rest = taken(channel, 1500)
     assert rest == [next(expected) for _ in range(1500)]
     assert len(fifo(world)) == 0
@@ -126,7 +127,7 @@ def test_transient_entries_are_spilled_into_separate_pages_in_order(
     assert {piece.spilled for piece in behind if isinstance(piece, Page)} == {True, False}
     assert all(isinstance(piece, Page) for piece in behind)
     assert len(fifo(world)) == 1000
-    world.broker._check()
+    check_invariants(world.broker)
     assert taken(channel, 1000) == list(range(1, 1001))
 
 
@@ -223,7 +224,7 @@ def test_entries_with_an_expiry_are_paged_with_it(
     assert entries_in_memory(world) <= 2 * PAGE_ENTRIES
     clock.advance("1500ms")
     assert taken(channel, 1) == [502]
-    world.broker._check()
+    check_invariants(world.broker)
 
 
 def test_a_requeued_entry_precedes_all_never_delivered_ones(
@@ -239,7 +240,7 @@ def test_a_requeued_entry_precedes_all_never_delivered_ones(
     assert head is not None
     assert head.seq == 6
     assert taken(channel, 3) == [6, 201, 301]
-    world.broker._check()
+    check_invariants(world.broker)
 
 
 def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
@@ -252,7 +253,7 @@ def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
     with pytest.raises(InternalError, match="cannot be read from the data directory"):
         channel.get("q")
     assert len(fifo(world)) == 1000 - PAGE_ENTRIES
-    world.broker._check()
+    check_invariants(world.broker)
     channel = world.channel()
     assert held + taken(channel, 1000 - PAGE_ENTRIES) == list(range(1, 1001))
 
@@ -278,7 +279,7 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
     assert len(fifo(world)) == 0
     assert held < 1000
     assert len(store.settled) == 1000 - held  # type: ignore[attr-defined]  # a queue store
-    fifo(world)._check()
+    check_invariants(fifo(world))
     publish(channel, 1)
     assert taken(channel, 1) == [1001]
 

@@ -15,6 +15,7 @@ from minibroker.model.queues.paged import IN_MEMORY_BYTES, IN_MEMORY_ENTRIES, PA
 
 from ...broker.restarts import RestartableBroker
 from ...support.counting import calls
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -55,7 +56,7 @@ def test_the_newest_entries_stay_in_memory_and_the_rest_are_paged(
     pages, held = shape(stream(world.broker).offsets)
     assert pages > 1
     assert held <= IN_MEMORY_ENTRIES + PAGE_ENTRIES
-    world.broker._check()
+    check_invariants(world.broker)
 
 
 def test_a_few_large_entries_are_paged_too(world: RestartableBroker, channel: Channel) -> None:
@@ -63,7 +64,7 @@ def test_a_few_large_entries_are_paged_too(world: RestartableBroker, channel: Ch
     world.broker.sync()
     _, held = shape(stream(world.broker).offsets)
     assert held <= 8
-    world.broker._check()
+    check_invariants(world.broker)
 
 
 def test_entries_not_yet_written_stay_in_memory(world: RestartableBroker, channel: Channel) -> None:
@@ -161,7 +162,7 @@ def test_the_oldest_leave_one_by_one_also_out_of_a_page(
         entry = found.offsets.pop_oldest()
         found.size -= len(entry.message.body)
         assert entry.seq == number
-    found.offsets._check()
+    check_invariants(found.offsets)
     assert (found.offsets.first, found.offsets.next, len(found.offsets)) == (2999, 3000, 1)
     assert found.offsets.oldest_in_memory
 
@@ -214,7 +215,7 @@ def test_vacant_slots_are_compacted_while_entries_remain() -> None:
     for _ in range(COMPACT_THRESHOLD + 1):
         offsets.pop_oldest()
     assert len(offsets._in_memory) == COMPACT_THRESHOLD
-    offsets._check()
+    check_invariants(offsets)
 
 
 def test_the_publish_time_is_exposed_as_the_expiry_field() -> None:
@@ -227,9 +228,9 @@ def test_restored_entries_stay_in_memory_and_offsets_continue() -> None:
     message = Message("", "s", Properties(), b"")
     entries = [StreamEntry(nowhere, message, seq, 0) for seq in (5, 6)]
     offsets.restore([], 7, entries)
-    offsets._check()
+    check_invariants(offsets)
     assert (offsets.first, offsets.next, len(offsets)) == (5, 7, 2)
     assert offsets.pop_oldest() is entries[0]
     offsets.append(StreamEntry(nowhere, message, 7, 0))
-    offsets._check()
+    check_invariants(offsets)
     assert offsets.at(6) is entries[1]

@@ -11,6 +11,7 @@ from minibroker.errors import NotImplementedByBroker, PreconditionFailed
 from minibroker.model.queues import Entry, Stream
 from minibroker.model.queues.offsets import COMPACT_THRESHOLD, StreamEntry
 
+from ...support.invariants import check_invariants
 from ..helpers import delivered
 from .streams import consume, declare, publish, retained
 
@@ -81,7 +82,7 @@ def test_a_long_stream_with_retention_keeps_the_right_ones(
     declare(channel, max_length_bytes=30)
     for number in range(5000):
         publish(channel, f"{number:03}")
-    broker._check()
+    check_invariants(broker)
     assert retained(broker) == [str(number) for number in range(4993, 5000)]
 
 
@@ -186,7 +187,7 @@ def test_offsets_continue_while_retention_removes_the_oldest(
     stream = new_stream(broker, channel, max_length_bytes=5)
     for number in range(20):
         channel.publish("", "s", b"%d" % (number % 10))
-        stream._check()
+        check_invariants(stream)
     assert (stream.offsets.first, stream.offsets.next, stream.size) == (15, 20, 5)
     assert stream.offsets.at(15).message.body == b"5"
 
@@ -200,7 +201,7 @@ def test_slots_of_removed_entries_are_compacted(broker: Broker, channel: Channel
         3 * COMPACT_THRESHOLD - 100,
         3 * COMPACT_THRESHOLD,
     )
-    stream._check()
+    check_invariants(stream)
 
 
 def test_a_consumer_overtaken_by_retention_resumes_at_the_first_offset(
@@ -237,7 +238,7 @@ def test_a_stream_restores_another_streams_entries_at_their_offsets(
     now = clock.now()
     entries = [StreamEntry(stream, message, seq, now - 1000 + seq * 10) for seq in (7, 8)]
     stream.restore([], 9, 10, entries)
-    broker._check()
+    check_invariants(broker)
     assert (stream.offsets.first, stream.offsets.next, stream.size) == (7, 9, 10)
     channel.publish("", "s", b"new")
     channel.qos(10)

@@ -15,6 +15,7 @@ from minibroker.model.queues import Entry, Queue
 from minibroker.model.queues.entry import ExtendedEntry
 
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -390,7 +391,7 @@ def test_restore_puts_requeued_entries_first_and_continues_the_sequence(
     pieces: list[PageOrEntry] = [entry(queue, 4), entry(queue, 7)]
     queue.restore({0: pieces}, [back], 9, expiring=False)
     queue.push(Message("", "q", Properties(), b"new"))
-    queue._check()
+    check_invariants(queue)
     assert queue.message_count == 4
     assert taken(queue) == [3, 4, 7, 10]
 
@@ -403,7 +404,7 @@ def test_restore_keeps_priority_levels_and_skips_empty_ones(make: Callable[..., 
         5: [entry(queue, 2, 5), entry(queue, 3, 9)],
     }
     queue.restore(levels, [], 3, expiring=False)
-    queue._check()
+    check_invariants(queue)
     assert taken(queue) == [2, 3, 1]
 
 
@@ -413,14 +414,14 @@ def test_restore_recounts_body_sizes_if_a_byte_limit_applies(
     queue = make(max_length_bytes=100)
     queue.restore({0: [entry(queue, 1), entry(queue, 22)]}, [], 22, expiring=False)
     assert queue.ready_bytes == 3
-    queue._check()
+    check_invariants(queue)
 
 
 def test_restore_schedules_the_next_expiry(make: Callable[..., Queue], clock: ManualClock) -> None:
     queue = make()
     due = ExtendedEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
     queue.restore({}, [due], 1, expiring=False)
-    queue._check()
+    check_invariants(queue)
     clock.advance("1s")
     assert queue.message_count == 0
 

@@ -15,6 +15,7 @@ from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME, METHOD
 from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.reading import describe_frame
 
+from ...support.invariants import check_invariants
 from ...support.raw_client import Received
 from ..pair import PLAIN, Client, frame, publish_frames, raw_method
 
@@ -272,4 +273,4 @@ def test_acks_in_one_read_settle_the_same_as_separate_acks(
         ]
         left = [list(client.server.channels[1].model._unacked) for client in (together, alone)]
         assert left[0] == left[1]
-        broker._check()
+        check_invariants(broker)

@@ -13,6 +13,7 @@ from minibroker.server.protocol import DELIVERY_WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
+from ...support.invariants import check_invariants
 from ...support.raw_client import Received
 from ..pair import Client, publish_frames
 
@@ -269,14 +270,14 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     assert connection._congested
     queue = broker.vhosts["/"].queues["q"]
     assert queue.message_count == MANY - held // SIZE
-    broker._check()
+    check_invariants(broker)
     seen: list[int] = []
     rounds = 0
     while len(seen) < MANY:
         seen += delivered_numbers(client.read())
         rounds += 1
         assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
-        broker._check()
+        check_invariants(broker)
     assert seen == list(range(MANY))
     assert rounds in {4, 5}
 
@@ -320,13 +321,13 @@ def test_a_congested_consumer_may_be_cancelled_and_its_channel_closed(broker: Br
         client = Client(broker).open(1, 2)
         client.server.receive(method_frame(1, spec.BasicConsume("q", "t")))
         client.server.receive(method_frame(1, method))
-        broker._check()
+        check_invariants(broker)
         delivered = len(drain_deliveries(client))
         if isinstance(method, spec.ChannelClose):
             assert broker.vhosts["/"].queues["q"].message_count == MANY
         else:
             assert broker.vhosts["/"].queues["q"].message_count == MANY - delivered
-        broker._check()
+        check_invariants(broker)
         client.server.lost()
         broker.connect().channel().purge_queue("q")
 
@@ -343,4 +344,4 @@ def test_acks_on_a_congested_connection_do_not_exceed_the_window(
     for tag in range(1, len(received)):
         client.server.receive(method_frame(1, spec.BasicAck(tag)))
         assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
-    broker._check()
+    check_invariants(broker)

@@ -8,6 +8,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ def broker() -> Iterator[Broker]:
     """Yield a broker with the default profile, and check its invariants after the test."""
     with Broker(clock=ManualClock()) as broker:
         yield broker
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.fixture

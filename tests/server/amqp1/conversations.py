@@ -29,6 +29,7 @@ from minibroker.wire.amqp1.records import (
 from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, DATA, FOOTER, SEQUENCE, VALUE
 from minibroker.wire.amqp1.values import Array, Described, Symbol, Timestamp, UnsignedLong, encode
 
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client
 
 SETTLED = 1
@@ -200,7 +201,7 @@ def play(chunks):
         assert "dropped" not in dict(client.outlet.events)
         channel.publish("", channel.declare_queue(exclusive=True).queue, b"2")
         assert channel.get("").entry.message.body == b"2"
-        broker._check()
+        check_invariants(broker)
     errors = [
         error.value for each in client.received if (error := getattr(each.record, "error", None))
     ]

@@ -13,6 +13,7 @@ from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
 from minibroker.wire.typed_values import UnsignedInt
 
 from ...support.counting import calls
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client, condition
 
 FIELDS = st.one_of(
@@ -57,7 +58,7 @@ def test_arbitrary_records_are_answered_or_rejected(asked: list[tuple[bytes, byt
         for record, message in asked:
             client.send(frame(0, record + message))
         client.server.lost()
-        broker._check()
+        check_invariants(broker)
 
 
 def test_a_number_that_does_not_fit_its_field_closes_the_connection(client: Client) -> None:
@@ -77,7 +78,7 @@ def test_a_mutated_byte_is_answered_or_rejected(data: st.DataObject) -> None:
         byte = data.draw(st.integers(0, 255))
         client.send(whole[:at] + bytes((byte,)) + whole[at + 1 :])
         client.server.lost()
-        broker._check()
+        check_invariants(broker)
 
 
 def test_a_frame_that_comes_byte_by_byte_is_joined_once(broker: Broker) -> None:

@@ -24,6 +24,7 @@ from minibroker.wire.amqp1.values import Array, Symbol
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.typed_values import Byte, Float, RawLongString
 
+from ...support.invariants import check_invariants
 from .. import pair
 from ..mqtt.mqtt_pair import Device
 from .amqp1_pair import Client, condition
@@ -152,7 +153,7 @@ def test_every_accepted_message_reaches_every_protocol(tmp_path, publish, logged
             assert isinstance(received.method, spec.BasicGetOk)
             headers = decode_properties(received.header)[0].headers
             assert over_mqtt or "x-mqtt-due" in headers  # this header can make it expire
-        broker._check()
+        check_invariants(broker)
     assert accepted > ROUNDS // 5
 
 

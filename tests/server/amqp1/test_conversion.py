@@ -34,6 +34,7 @@ from minibroker.wire.amqp1.sections import (
 from minibroker.wire.amqp1.values import Symbol, Timestamp, UnsignedLong
 from minibroker.wire.typed_values import Long, UnsignedByte
 
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
@@ -162,7 +163,7 @@ def test_a_1_0_message_round_trips_byte_for_byte(tmp_path: Path, logged: bool) -
         if not logged:
             client.receiver("/queues/q")
             (message,) = client.bodies()
-        broker._check()
+        check_invariants(broker)
     if logged:
         with Broker(clock=ManualClock(), **options) as broker:
             client = Client(broker).login()

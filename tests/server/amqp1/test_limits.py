@@ -28,6 +28,7 @@ from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, DATA, VALUE
 from minibroker.wire.amqp1.values import MAX_ITEMS, Symbol
 
 from ...fuzz.cost import cost_of
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client, condition
 from .conversations import CONVERSATIONS, described, frame_bodies, managing, request, stream_reader
 
@@ -51,7 +52,7 @@ def small_buffers(monkeypatch):
 
     yield create
     for each in brokers:
-        each._check()
+        check_invariants(each)
         each.close()
 
 

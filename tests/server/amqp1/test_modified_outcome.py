@@ -16,6 +16,7 @@ from minibroker.wire.amqp1.records import Accepted, End, MessageProperties, Modi
 from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Symbol
 
+from ...support.invariants import check_invariants
 from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
@@ -109,9 +110,9 @@ def test_added_annotations_survive_a_restart(tmp_path: Path) -> None:
         client = Client(broker).login()
         client.receiver("/queues/jobs", credit=1)
         client.settle(0, Modified(delivery_failed=True, message_annotations=ADDED))
-        broker._check()
+        check_invariants(broker)
     with Broker(data=tmp_path) as broker:
-        broker._check()
+        check_invariants(broker)
         client = Client(broker).login()
         client.receiver("/queues/jobs", credit=2)
         first, second = client.bodies()
@@ -120,7 +121,7 @@ def test_added_annotations_survive_a_restart(tmp_path: Path) -> None:
         assert read(first).header.delivery_count == 1
         client.settle(0, Accepted())
         client.settle(1, Accepted())
-        broker._check()
+        check_invariants(broker)
     with Broker(data=tmp_path) as broker:
         assert broker.connect().channel().get("jobs") is None
 

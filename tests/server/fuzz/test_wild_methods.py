@@ -15,6 +15,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
+from ...support.invariants import check_invariants
 from ...support.raw_client import Received
 from ..pair import Client, publish_frames
 from .test_mutated_sessions import CLOSES, INPUTS, SEED
@@ -160,7 +161,7 @@ def test_arbitrary_methods_do_not_affect_other_clients(part: int, every: int) ->
             except BaseException as error:
                 error.add_note(f"program {number} of part {part}, seed {SEED}")
                 raise
-            world.broker._check()
+            check_invariants(world.broker)
         world.close()
     assert done > 10 * number
 
@@ -234,6 +235,6 @@ def test_hypothesis_finds_no_program_that_affects_other_clients(
         )
         if not answer_closes(world, client, world.feed(client, [data])):
             break
-        world.broker._check()
+        check_invariants(world.broker)
     world.after(client)
     world.close()

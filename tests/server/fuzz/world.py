@@ -13,6 +13,7 @@ from minibroker.server.amqp.publishing import CACHE_SIZE
 from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG, OPEN
 from minibroker.wire.amqp import spec
 
+from ...support.invariants import check_invariants
 from ...support.raw_client import Received
 from ..pair import Client
 
@@ -78,7 +79,7 @@ class Harness:
     def check_invariants(self) -> None:
         """Check the broker's invariants, and that the bystander can publish and get a message."""
         self.broker.sync()
-        self.broker._check()
+        check_invariants(self.broker)
         host = self.broker.vhosts["/"]
         assert len(host.connections) == 1, "a disconnected client's connection leaked"
         self.clock.advance(1)
@@ -99,7 +100,7 @@ class Harness:
         self.broker.close()
         if self.files is not None:
             with self._broker() as again:
-                again._check()
+                check_invariants(again)
 
 
 def send_and_read(client: Client, piece: bytes) -> list[Received]:

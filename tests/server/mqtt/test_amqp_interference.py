@@ -17,6 +17,7 @@ from minibroker.wire import mqtt
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.mqtt import MQTT5, Reason
 
+from ...support.invariants import check_invariants
 from .mqtt_pair import Device
 
 TEXTS = ["", "a", "a.b", "#", "a.+", "*", "a\0", "a\n", "\x1b[2J", "\uffff", "\ud800", "device"]
@@ -138,7 +139,7 @@ def test_a_client_can_connect_and_receive_after_any_amqp_operations(make_broker,
             receive_all(device, [])
         device.drop()
         clock.advance(f"{random.choice((1, 1500))}ms")
-        broker._check()
+        check_invariants(broker)
 
 
 @pytest.mark.parametrize("name", sorted(conversion._HIDDEN - {"CC", "BCC"}))

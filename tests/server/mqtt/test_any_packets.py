@@ -9,6 +9,7 @@ from minibroker import Broker, ManualClock
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5
 
+from ...support.invariants import check_invariants
 from .mqtt_pair import Device
 
 TEXTS = st.sampled_from(["", "a", "a/b", "a.b", "*", "+", "#", "a/#", "é" * 127, "a" * 256])
@@ -55,4 +56,4 @@ def test_arbitrary_packets_are_answered_or_rejected(version: int, data: st.DataO
         reader.subscribe("+")
         sender.drop()
         assert not reader.server.ending
-        broker._check()
+        check_invariants(broker)

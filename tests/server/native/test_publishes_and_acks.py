@@ -25,6 +25,7 @@ from minibroker.wire.native import (
 )
 from minibroker.wire.properties import PLAIN
 
+from ...support.invariants import check_invariants
 from .native_pair import NativeClient
 
 if TYPE_CHECKING:
@@ -149,7 +150,7 @@ def test_ack_ranges_settle_exactly_their_tags(data: st.DataObject) -> None:
             assert client.send([ACK, 1, [first, last]]) == []
             left = [tag for tag in left if not first <= tag <= last]
             assert list(client.server.channels[1].model._unacked) == left
-        broker._check()
+        check_invariants(broker)
 
 
 def test_an_unknown_tag_in_a_range_closes_the_channel(native: NativeClient) -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from minibroker import Broker, ManualClock, Properties
 from minibroker.wire import stomp
 
+from ...support.invariants import check_invariants
 from .stomp_pair import Stomp, encode
 
 COMMANDS = ["SEND"] * 3 + ["SUBSCRIBE", "UNSUBSCRIBE", "ACK", "NACK", "BEGIN", "COMMIT", "ABORT"]
@@ -69,7 +70,7 @@ def test_arbitrary_headers_are_accepted_or_rejected(examples):
                 sender.feed(each)
             assert {each.command for each in reader.read()} <= {"MESSAGE"}
             sender.server.lost()
-            broker._check()
+            check_invariants(broker)
 
     check()
 
@@ -79,7 +80,7 @@ def output_for(reads):
     with Broker(clock=ManualClock()) as broker:
         client = Stomp(broker)
         frames = [frame for each in reads for frame in client.feed(each)]
-        broker._check()
+        check_invariants(broker)
     return sorted(re.sub(r"session-[\w-]+", "", repr(each)) for each in frames), client.is_closed
 
 

@@ -14,6 +14,7 @@ from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 
 from ...broker.durable_state import assert_usage_counts, durable_state
 from ...broker.restarts import PERSISTENT, RestartableBroker
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -259,7 +260,7 @@ def test_mostly_unused_segments_are_rewritten_with_their_live_records(
     assert world.committer.log.size < before / 4
     assert any(segment.index is not None for segment in world.committer.log.segments)
     assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
-    world.broker._check()
+    check_invariants(world.broker)
     assert_survives_crash(world)
     assert len(world.drained("q")) == 200
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...broker.restarts import PERSISTENT, RestartableBroker
+from ...support.invariants import check_invariants
 from ...support.tracing import run_profiled
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ def test_interrupt_at_any_call_of_a_commit_loses_and_duplicates_nothing(
         was_interrupted = interrupted_at(moment, world.committer.commit, raised)
         channel.publish("", "q", b"4", PERSISTENT)
         world.broker.sync()
-        world.broker._check()
+        check_invariants(world.broker)
         segments = [(each.base, each.live_entries) for each in world.committer.log.segments]
         world.crash(power=1)
         assert sorted(world.drained("q")) == ["1", "2", "3", "4"], moment

@@ -14,6 +14,7 @@ from minibroker.storage.journal.checkpoint import is_checkpoint
 
 from ...broker.durable_state import durable_state
 from ...broker.restarts import PERSISTENT, RestartableBroker
+from ...support.invariants import check_invariants
 from ...support.platforms import requires
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ def test_broker_opened_from_a_snapshot_has_the_state_of_that_moment(
     before = durable_state(world.broker)
     channel.purge_queue("c")
     with Broker(data=tmp_path / "copy", clock=world.clock) as copy:
-        copy._check()
+        check_invariants(copy)
         assert durable_state(copy) == before
     assert world.count("c") == 0
 

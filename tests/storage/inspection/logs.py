@@ -16,6 +16,8 @@ from minibroker.storage.segments.recovery import Recovery
 from minibroker.storage.segments.segment import is_segment, parse_header
 from minibroker.wire.properties import Properties
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -159,7 +161,7 @@ def sparse_of(contents: dict[str, bytes]) -> str:
 def message_counts(data: FileSystem | Path) -> dict[str, int]:
     """Open a broker, read all queued messages, and return each queue's count."""
     with Broker(data=data, clock=ManualClock()) as broker:
-        broker._check()
+        check_invariants(broker)
         return {
             queue.name: len(list(queue.ready)) if isinstance(queue, Queue) else queue.message_count
             for host in broker.vhosts.values()

@@ -16,6 +16,7 @@ from minibroker.storage.inspection.scanner import Record, checkpoint_items
 from minibroker.storage.journal.checkpoint import checkpoint_name
 from minibroker.storage.journal.kinds import LOOSE
 
+from ...support.invariants import check_invariants
 from .logs import (
     MemoryArchive,
     checkpoint_of,
@@ -190,7 +191,7 @@ def test_stream_offsets_are_renumbered_to_close_a_gap(closed_log: Contents) -> N
         in done.lost
     )
     with Broker(data=files, clock=ManualClock()) as broker:
-        broker._check()
+        check_invariants(broker)
         stream = broker.vhosts["/"].queues["events"]
         assert isinstance(stream, Stream)
         assert (stream.offsets.first, stream.offsets.next) == (1, 6)

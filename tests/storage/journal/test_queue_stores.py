@@ -18,6 +18,7 @@ from minibroker.storage.segments.record import from_bytes
 
 from ...broker.durable_state import assert_usage_counts
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -321,7 +322,7 @@ def test_memory_alarm_counts_entries_restored_at_startup(world: RestartableBroke
         channel.reject(taken(channel, name))
     world.broker.sync()
     world.crash()
-    world.broker._check()
+    check_invariants(world.broker)
     assert world.drained("c")
     assert world.drained("q")
     assert world.broker.memory_used == 0

@@ -17,6 +17,7 @@ from minibroker.model.queues.paged import Page
 
 from ...broker.durable_state import assert_usage_counts, durable_state
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -175,7 +176,7 @@ def test_quorum_queue_survives_a_profile_change(
             channel.nack(answer.entry.tag)
     world.close()
     world.options["profile"] = after
-    world.broker._check()
+    check_invariants(world.broker)
     assert_usage_counts(world.broker)
     assert world.count("q") == 800
     found = sorted(map(int, world.drained("q")))

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 from faulty import PowerCut
 from minibroker.storage.segments import record
 from minibroker.storage.segments.log import Log
-from small_logs import body, open_log, read_all
+
+from ...support.invariants import check_invariants
+from .small_logs import body, open_log, read_all
 
 if TYPE_CHECKING:
     from faulty import FaultyFiles
@@ -45,7 +47,7 @@ class Run:
             self.log.sync()
             self.synced = self.appended
         self.written = self.appended
-        self.log._check()
+        check_invariants(self.log)
 
     def run_steps(self, steps: str) -> None:
         for step in steps.replace(" ", ""):

@@ -11,6 +11,8 @@ from minibroker.storage.segments import record
 from minibroker.storage.segments.log import FRAME_HEADER, Log
 from minibroker.storage.segments.recovery import Recovery
 
+from ...support.invariants import check_invariants
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -61,7 +63,7 @@ def open_log(files: FileSystem, since: int = 0, segment_size: int = SEGMENT) -> 
         found += records_of(position, records)
     recovery.verify()
     log = recovery.finish(IDENTITY, segment_size)
-    log._check()
+    check_invariants(log)
     return Opened(log, recovery.torn, recovery.obsolete_files, found)
 
 

@@ -14,7 +14,9 @@ from minibroker.storage.segments import record
 from minibroker.storage.segments.log import FRAME_END, FRAME_HEADER, MIN_PREALLOCATION, Log
 from minibroker.storage.segments.rewrite import Rewrite
 from minibroker.storage.segments.segment import HEADER_SIZE, Segment
-from small_logs import SEGMENT, body, create, fill, open_log, read_all
+
+from ...support.invariants import check_invariants
+from .small_logs import SEGMENT, body, create, fill, open_log, read_all
 
 
 def test_records_are_read_by_their_positions_before_and_after_a_sync() -> None:
@@ -25,7 +27,7 @@ def test_records_are_read_by_their_positions_before_and_after_a_sync() -> None:
         assert log.read([second]) == [(1, body(1, 20))]
         assert log.read([]) == []
         log.sync()
-    log._check()
+    check_invariants(log)
 
 
 def test_frame_contains_all_records_of_a_commit_consecutively() -> None:
@@ -114,7 +116,7 @@ def test_rolling_syncs_and_the_next_frame_begins_another_segment() -> None:
     fill(log, 30)
     log.sync()
     assert [segment.base for segment in log.segments] == [0, end]
-    log._check()
+    check_invariants(log)
 
 
 def test_rolling_an_empty_segment_reuses_it_for_the_next_frame() -> None:
@@ -173,7 +175,7 @@ def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
         (1, 30),
     ]
     assert log.size == sum(segment.size for segment in log.segments)
-    log._check()
+    check_invariants(log)
 
 
 def three_segments(entries: int = 0) -> tuple[FaultyFiles, Log]:
@@ -217,7 +219,7 @@ def test_last_synced_segment_is_never_removed() -> None:
 
 def test_log_checks_its_invariants() -> None:
     _, log = three_segments()
-    log._check()
+    check_invariants(log)
     for segments, end, synced in (
         ([Segment(0, 10, 70), Segment(5, 20, 75)], 20, 20),
         ([Segment(0, 10, 70)], 20, 20),
@@ -226,7 +228,7 @@ def test_log_checks_its_invariants() -> None:
         wrong = Log(FaultyFiles(), bytes(16), segments, end)
         wrong.synced = synced
         with pytest.raises(AssertionError):
-            wrong._check()
+            check_invariants(wrong)
 
 
 def sparse_for(log: Log, old: list[Segment]) -> tuple[Segment, str]:
@@ -247,7 +249,7 @@ def test_replacement_segment_is_readable_and_inherits_the_live_counts() -> None:
     assert len(log.segments) == 2
     assert (new.live_entries, new.live_bytes) == (8, 8)
     assert read_all(log, positions) == before
-    log._check()
+    check_invariants(log)
 
 
 def test_failed_replacement_changes_nothing() -> None:
@@ -379,7 +381,7 @@ def test_log_matches_a_list_model_for_any_sequence_of_operations(
             pair.do(step) if isinstance(step, str) else pair.append(step)
         except OSError:
             assert pair.log.broken
-        pair.log._check()
+        check_invariants(pair.log)
         if not pair.log.broken:
             found = pair.log.read([position for position, _, _ in pair.rows])
             assert found == [(kind, payload) for _, kind, payload in pair.rows]

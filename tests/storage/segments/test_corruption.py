@@ -10,7 +10,8 @@ from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record
 from minibroker.storage.segments.rewrite import Rewrite
-from small_logs import body, create, open_log, read_all
+
+from .small_logs import body, create, open_log, read_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

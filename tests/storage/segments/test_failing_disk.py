@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from faulty import FaultyFiles
-from log_runs import Run, check
-from small_logs import body, create, fill, open_log, read_all
+
+from ...support.invariants import check_invariants
+from .log_runs import Run, check
+from .small_logs import body, create, fill, open_log, read_all
 
 if TYPE_CHECKING:
     from minibroker.storage.segments.log import Log
@@ -50,7 +52,7 @@ def failed_run(fault: dict[str, Any], number: int) -> Run:
             run.step(step)
         except OSError:
             assert run.log is not None
-            run.log._check()
+            check_invariants(run.log)
             assert run.log.broken
         check(files.after_power_cut(index), run.synced, run.appended)
     return run

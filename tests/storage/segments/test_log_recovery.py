@@ -19,7 +19,9 @@ from minibroker.storage.segments.segment import (
     encode_header,
     segment_name,
 )
-from small_logs import IDENTITY, body, create, open_log, read_all
+
+from ...support.invariants import check_invariants
+from .small_logs import IDENTITY, body, create, open_log, read_all
 
 
 def filled(count: int, segment_size: int = 300) -> tuple[FaultyFiles, list[int]]:
@@ -219,7 +221,7 @@ def test_a_sparse_segment_may_be_the_last_one() -> None:
     assert [segment.index is None for segment in opened.log.segments] == [False]
     opened.log.append([record.encode(1, b"on we go")])
     opened.log.sync()
-    opened.log._check()
+    check_invariants(opened.log)
 
 
 def test_corrupt_index_is_detected_on_opening() -> None:

@@ -8,7 +8,8 @@ from itertools import count
 import pytest
 
 from faulty import FaultyFiles, PowerCut
-from log_runs import Run, check
+
+from .log_runs import Run, check
 
 
 def stopped_runs() -> list[Run]:

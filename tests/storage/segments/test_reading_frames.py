@@ -10,7 +10,8 @@ from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import frame, record
 from minibroker.storage.segments.segment import HEADER_SIZE, Segment, encode_header
-from small_logs import IDENTITY
+
+from .small_logs import IDENTITY
 
 BASE = 5000
 

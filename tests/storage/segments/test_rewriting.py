@@ -18,7 +18,9 @@ from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 from minibroker.storage.segments.log import Log
 from minibroker.storage.segments.rewrite import Rewrite, select_for_rewrite
 from minibroker.storage.segments.segment import Index, Segment
-from small_logs import IDENTITY, body, create, open_log, read_all
+
+from ...support.invariants import check_invariants
+from .small_logs import IDENTITY, body, create, open_log, read_all
 
 SIZE = 1 << 16
 END = 1 << 40
@@ -64,7 +66,7 @@ class TrackedLog:
 
     def check(self, log: Log | None = None) -> None:
         log = log or self.log
-        log._check()
+        check_invariants(log)
         assert read_all(log, list(self.weights)) == [self.bodies[each] for each in self.weights]
 
 

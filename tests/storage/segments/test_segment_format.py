@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 from minibroker.errors import LogCorrupt, LogVersionUnknown
 from minibroker.storage.segments import record, segment
 from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment
-from small_logs import IDENTITY
+
+from ...support.invariants import check_invariants
+from .small_logs import IDENTITY
 
 NUMBERS = st.integers(0, 2**64 - 1)
 
@@ -150,9 +152,9 @@ def test_truncated_index_is_corrupt() -> None:
 
 
 def test_segment_checks_its_invariants() -> None:
-    Segment(0, 0, 60)._check()
-    Segment(0, 9, 69, live_entries=1, live_bytes=9)._check()
-    Segment(0, 9, 69, live_entries=1)._check()
+    check_invariants(Segment(0, 0, 60))
+    check_invariants(Segment(0, 9, 69, live_entries=1, live_bytes=9))
+    check_invariants(Segment(0, 9, 69, live_entries=1))
     for wrong in (
         Segment(9, 0, 60),
         Segment(0, 9, 69, live_bytes=9),
@@ -160,4 +162,4 @@ def test_segment_checks_its_invariants() -> None:
         Segment(0, 9, 69, live_entries=1, live_bytes=-1),
     ):
         with pytest.raises(AssertionError):
-            wrong._check()
+            check_invariants(wrong)

@@ -11,7 +11,8 @@ from faulty import FaultyFiles
 from minibroker.errors import LogCorrupt
 from minibroker.storage.segments import record
 from minibroker.storage.segments.segment import HEADER_SIZE
-from small_logs import SEGMENT, body, create, open_log
+
+from .small_logs import SEGMENT, body, create, open_log
 
 
 def frames(*sizes: int, segment_size: int = SEGMENT) -> tuple[dict[str, bytes], list[bytes]]:

@@ -17,6 +17,7 @@ from minibroker.testing.faults.case import Action
 from minibroker.testing.faults.fault import error_for_code
 from minibroker.testing.faults.faulty_channel import reordered
 
+from ...support.invariants import check_invariants
 from .outboxes import bodies, confirms, deliveries, drained
 
 
@@ -277,7 +278,7 @@ def test_out_of_order_shuffles_requeued_messages(
         found = bodies(broker, "o")
         assert [each.redelivered for each in broker.messages("o")] == [True] * 5 + [False]
         channel.delete_queue("o")
-        broker._check()
+        check_invariants(broker)
         return found
 
     usual = [b"0", b"1", b"2", b"3", b"4", b"5"]
@@ -300,7 +301,7 @@ def test_out_of_order_moves_a_single_message_behind_the_next(
         assert got is not None
         channel.nack(got.entry.tag)
         assert bodies(broker, "o") == expected
-        broker._check()
+        check_invariants(broker)
     channel.purge_queue("o")
     publish(channel, b"alone", queue="o")
     got = channel.get("o")

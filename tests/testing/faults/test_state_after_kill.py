@@ -15,6 +15,7 @@ from minibroker.testing import TestBroker
 
 from ...snapshots.contents import contents
 from ...snapshots.steps import STEPS, Driver, Step, topology
+from ...support.invariants import check_invariants
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -64,7 +65,7 @@ def fill(broker: TestBroker) -> Channel:
 
 def state(broker: TestBroker) -> dict[str, Any]:
     """Return all broker state that a client can observe."""
-    broker._check()
+    check_invariants(broker)
     found: dict[str, Any] = {"users": [repr(each) for each in broker.users.by_name]}
     for name, vhost in broker.vhosts.items():
         found[name] = {
@@ -143,7 +144,7 @@ def test_any_history_leaves_the_same_state_as_with_a_data_directory(
             for step in steps:
                 driver.take(step)
             broker.kill()
-            broker._check()
+            check_invariants(broker)
             left.append(contents(broker))
     assert left[0] == left[1]
 

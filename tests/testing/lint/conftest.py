@@ -9,6 +9,8 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.testing.lint import RULES, lint
 
+from ...support.invariants import check_invariants
+
 
 @pytest.fixture
 def found(broker: TestBroker) -> Callable[..., list[str]]:
@@ -18,7 +20,7 @@ def found(broker: TestBroker) -> Callable[..., list[str]]:
         vhost = broker.vhosts["/"]
         rule = () if code is None or not RULES[code].optional else (code,)
         findings = lint(vhost, broker.recorder, ignore, rule)
-        vhost._check()
+        check_invariants(vhost)
         return [str(each) for each in findings if code in {None, each.code}]
 
     return run
