@@ -8,7 +8,7 @@ docs/design/client.md explains the design.
   and `jobs` takes it through `crashes`, `execution` and `outcomes`. `failures` classifies its
   exception, and `policy` makes the decisions on the way.
 - The caller's side: `rpc`.
-- Both sides: `sessions` and `failover` connect, `subscriptions` consumes, `bodies` and `models`
+- Both sides: `sessions` connects, `subscriptions` consumes, `bodies` and `models`
   decode, and `dialects` has the differences between RabbitMQ, data directories and backends.
 """
 

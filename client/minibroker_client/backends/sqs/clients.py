@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import ssl
+from collections.abc import Callable
 from contextlib import closing
+from enum import IntEnum
 from functools import cached_property, partial
 from typing import Any
 
@@ -15,13 +18,18 @@ from ..core.shared import import_optional, tls_options
 from .kombu_queues import client_settings
 from .messages import queue_name
 from .receiver import LONG_POLL_SECONDS
-from .regions import region_of_host
-from .requests import Requests
+from .requests import Forbidden, Rejected, Requests
 from .tags import TOPOLOGY_QUEUES
 
 REQUEST_TIMEOUT = 10
 """Seconds to wait for a reply, in addition to the duration of a long poll."""
 MAX_POLL_CONNECTIONS = 100
+FORMER_REGION = "us-east-1"
+AWS_HOST = re.compile(
+    r"(?:.+\.)?sqs(?:-fips)?\.([a-z0-9-]+)\.(?:vpce\.)?(?:amazonaws\.com(?:\.cn)?|api\.aws)"
+    r"|(?:([a-z0-9-]+)\.)?queue\.amazonaws\.com(?:\.cn)?"
+)
+"""A regional, VPC or legacy endpoint. Source: botocore's endpoint data for SQS."""
 
 
 class Clients:
@@ -120,3 +128,56 @@ def _endpoint(address: Address) -> str | None:
     secure = "https" if address.ssl else "http"
     port = f":{address.port}" if address.port else ""
     return f"{secure}://{address.hostname}{port}"
+
+
+class Contents(IntEnum):
+    """The result of listing a region's queues. A greater value is stronger evidence of its use."""
+
+    REJECTED = 0
+    """The host does not serve this region."""
+    NOTHING = 1
+    QUEUES = 2
+    TOPOLOGY = 3
+
+
+def region_of_host(
+    host: str, configured: str | None, list_queues: Callable[[str], list[str]], topology_queue: str
+) -> str:
+    """Return an AWS host's own region, or else the region that has the client's queues.
+
+    Releases up to 0.3.0 always used us-east-1 with a host. An emulator accepts every region and has
+    separate queues in each, so the queues that those releases stored must be looked for there.
+
+    If neither region has any, the result is `configured`.
+
+    Args:
+        host: The URL's host.
+        configured: boto3's region, if it has one.
+        list_queues: Returns the URLs of a region's queues that have the client's prefix.
+        topology_queue: The SQS name of the first queue that stores declarations.
+    """
+    if found := AWS_HOST.fullmatch(host.lower().removesuffix(".")):
+        return found[1] or found[2] or FORMER_REGION
+    if configured is None or configured == FORMER_REGION:
+        return FORMER_REGION
+
+    def inspect(region: str) -> tuple[Contents, set[str]]:
+        try:
+            names = {url.rpartition("/")[2] for url in list_queues(region)}
+        except Forbidden:
+            return Contents.NOTHING, set()
+        except Rejected:
+            return Contents.REJECTED, set()
+        if topology_queue in names:
+            return Contents.TOPOLOGY, names
+        return Contents.QUEUES if names else Contents.NOTHING, names
+
+    (former, former_names), (current, names) = inspect(FORMER_REGION), inspect(configured)
+    if current > former or (current == former and not names):
+        return configured
+    if not names or names != former_names:  # some emulators have the same queues in every region
+        warn_user(
+            f"sqs://{host}: using the region {FORMER_REGION} instead of boto3's {configured}, "
+            "so that the queues there stay reachable. Set the transport option 'region' to choose"
+        )
+    return FORMER_REGION

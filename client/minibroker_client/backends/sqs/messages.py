@@ -19,7 +19,7 @@ import math
 import re
 import secrets
 import string
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -27,7 +27,7 @@ from minibroker.model.message import Message
 
 from ...support.message_groups import GROUP_HEADER
 from ...support.sqs_arguments import ATTRIBUTES_HEADER
-from ..core.driver import Leased, Outgoing
+from ..core.driver import MIB, Leased, Outgoing
 from ..core.fields import (
     FIELD_NAMES,
     PARSE_ERRORS,
@@ -80,6 +80,8 @@ KOMBU_NAME_TRANSLATION = str.maketrans(
     {each: "-" if each == "." else "_" for each in string.punctuation if each not in "-_"}
 )
 """Kombu's replacements for characters that are invalid in an SQS name."""
+MAX_BATCH_BYTES = MIB
+"""The maximum total size of the messages in one request, in bytes."""
 
 
 def queue_name(name: str, prefix: str) -> str:
@@ -344,3 +346,27 @@ class KombuFormat(NamedTuple):
         text = encode_envelope(outgoing.message, outgoing.expires, due)
         body = base64.b64encode(text.encode()).decode() if self.as_base64 else text
         return {"MessageBody": body, "MessageAttributes": dict(user_attributes or ()), **timing}
+
+
+def entry_size(entry: dict[str, Any]) -> int:
+    """Return the size of a message and its attributes in bytes, as SQS counts it."""
+    size = len(entry["MessageBody"].encode())
+    for name, value in entry["MessageAttributes"].items():
+        data = value.get("BinaryValue") or value.get("StringValue", "").encode()
+        size += len(name) + len(value["DataType"]) + len(data)
+    return size
+
+
+def split_into_batches(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """Split entries into batches within the count and size limits of one request."""
+    batch: list[dict[str, Any]] = []
+    size = 0
+    for entry in entries:
+        more = entry_size(entry)
+        if batch and (len(batch) == MAX_BATCH_SIZE or size + more > MAX_BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(entry)
+        size += more
+    if batch:
+        yield batch

@@ -39,21 +39,23 @@ from ..core.shared import (
 from ..core.topology import LocalTopology
 from ..transport import RemoteTransport
 from .arguments import SendArguments, pop_arguments
-from .batches import MAX_BATCH_BYTES, entry_size, split_into_batches
 from .clients import Clients
 from .expiry import delivery_counts, has_delivery_limit, sweep
 from .kombu_queues import KombuQueues
 from .messages import (
     FIFO,
+    MAX_BATCH_BYTES,
     MAX_BATCH_SIZE,
     MAX_VISIBILITY_TIMEOUT,
     RETENTION,
     KombuFormat,
     encode_copy,
     encode_entry,
+    entry_size,
     fifo_id,
     queue_name,
     remaining_delay,
+    split_into_batches,
 )
 from .receiver import LONG_POLL_SECONDS, Receiver
 from .registry import TagRegistry

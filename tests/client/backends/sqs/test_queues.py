@@ -10,8 +10,7 @@ from botocore.exceptions import ClientError
 
 from minibroker_client.backends.core.driver import DriverError, QueueMissing, Refused
 from minibroker_client.backends.sqs import SQSDriver
-from minibroker_client.backends.sqs.batches import MAX_BATCH_BYTES
-from minibroker_client.backends.sqs.messages import queue_name
+from minibroker_client.backends.sqs.messages import MAX_BATCH_BYTES, queue_name
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 
 from minibroker.common.advice import UsageWarning
-from minibroker_client.backends.sqs.regions import region_of_host
+from minibroker_client.backends.sqs.clients import region_of_host
 from minibroker_client.backends.sqs.requests import Forbidden, Rejected
 
 from ..drivers import bodies, declare, lease, put
