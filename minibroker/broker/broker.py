@@ -3,20 +3,35 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from collections.abc import Collection
+from numbers import Number
+from typing import TYPE_CHECKING, Self
 
+from ..clock import Clock
 from ..common.advice import warn_user
-from ..common.file_urls import file_url
+from ..common.file_urls import data_directory, file_url
+from ..common.forks import on_fork
+from ..common.lazy_imports import LazyModule
 from ..core.broker import CoreBroker
 from ..errors import LogLocked
+from ..model.profile import DEFAULT, Profile
 
 if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not load asyncio.
     import ssl
 
+    from ..common.directory_options import DirectoryOptions
     from ..server import HostedServer, ServerSettings, Serving
     from ..shared import ServingLock
     from ..storage import commit
     from ..storage.segments import filesystem
+else:
+    commit = LazyModule("minibroker.storage.commit")
+    filesystem = LazyModule("minibroker.storage.segments.filesystem")
+
+BLOCKED_TIMEOUT = 60.0
+"""The default time, in seconds, that a publisher waits while the broker is blocked."""
+SEGMENT_SIZE = 64 << 20  # a copy of the log's default, so that storage is imported only when used
+_DEFAULT_STORAGE_SETTINGS = "always", None, SEGMENT_SIZE, None, None, None
 
 
 class Broker(CoreBroker):
@@ -75,6 +90,56 @@ class Broker(CoreBroker):
     """
 
     _serving_lock: ServingLock | None = None
+
+    def __init__(  # noqa: PLR0913 -- one parameter per broker setting
+        self,
+        *,
+        clock: Clock | None = None,
+        profile: str | Profile = DEFAULT,
+        memory_limit: int | None = None,
+        blocked_timeout: float | None = BLOCKED_TIMEOUT,
+        data: str | bytes | os.PathLike[str] | filesystem.FileSystem | None = None,
+        fsync: str = "always",
+        compress: str | None = None,
+        segment_size: int = SEGMENT_SIZE,
+        history: int = 0,
+        disk_limit: int | str | None = None,
+        disk_free_limit: int | str | None = None,
+        drop_oldest: str | Collection[str] | None = None,
+    ) -> None:
+        _check_history(history)
+        _check_number("memory_limit", memory_limit, "bytes")
+        _check_number("blocked_timeout", blocked_timeout, "seconds")
+        _check_number("segment_size", segment_size, "bytes")
+        settings = fsync, compress, segment_size, disk_limit, disk_free_limit, drop_oldest
+        options = None
+        if data is not None or settings != _DEFAULT_STORAGE_SETTINGS:
+            limits = commit.DiskLimits.parse(disk_limit, disk_free_limit, drop_oldest)
+            options = commit.DurabilityOptions(fsync, compress, int(segment_size), limits)
+            if data is None and limits != commit.DiskLimits():
+                warn_user("disk_limit and disk_free_limit have no effect without a data directory")
+        data = data_directory(data) if isinstance(data, str) else data
+        path = data if isinstance(data, str | bytes | os.PathLike) else None
+        super().__init__(clock, profile, memory_limit, blocked_timeout, path, history)
+        if data is None or options is None:
+            self._model.add_vhost("/")
+        else:
+            self._open(data, options)
+        on_fork(self._forked)
+
+    @classmethod
+    def _open_directory(
+        cls, path: str, options: DirectoryOptions, profile: str | Profile = DEFAULT
+    ) -> Self:
+        """Open a data directory for a client, whose connection then calls `_require_options`.
+
+        Only the options that cannot wait are used here: `fsync` cannot be weakened later, and the
+        others affect the writes during opening and the size of the disk reserve.
+        """
+        return cls(
+            profile=profile, data=path, fsync=options.fsync or "always", compress=options.compress,
+            disk_limit=options.disk_limit,
+        )  # fmt: skip
 
     def listen(  # noqa: PLR0913 -- one parameter per listener setting
         self,
@@ -263,3 +328,16 @@ def _warn_of_unused_tls(
             "tls does not apply to the management port, which serves unencrypted HTTP; start it "
             "with minibroker.management.serve(broker, host, port, tls=...) instead"
         )
+
+
+def _check_number(name: str, value: object, unit: str) -> None:
+    """Reject a non-numeric setting now, instead of failing later when memory or disk is full."""
+    if not isinstance(value, Number | None):
+        raise TypeError(f"{name} must be a number of {unit}, not {value!r}")
+
+
+def _check_history(count: object) -> None:
+    if type(count) is not int:
+        raise TypeError(f"history must be a number of messages, such as 10_000, not {count!r}")
+    if count < 0:
+        raise ValueError(f"history must be 0 or more messages, not {count}")

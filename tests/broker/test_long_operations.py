@@ -180,7 +180,7 @@ def test_clients_are_served_while_a_vhost_is_deleted(
             came.append(broker.connect("v"))
             came[-1].channel().declare_queue(f"new {len(came)}")
 
-    monkeypatch.setattr("minibroker.core.broker.run_in_slices", one_by_one)
+    monkeypatch.setattr("minibroker.core.administration.run_in_slices", one_by_one)
     broker.delete_vhost("v")
     assert [each.closed for each in came] == [True, True]
     assert (vhost.queues, "v" in broker.vhosts) == ({}, False)

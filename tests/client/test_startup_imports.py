@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from minibroker import Broker
-from minibroker.core.broker import SEGMENT_SIZE
+from minibroker.broker.broker import SEGMENT_SIZE
 from minibroker.model.passwords import SALT_SIZE, hash_password
 from minibroker.model.users import DUMMY_HASH, GUEST
 from minibroker.storage.segments import log

@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from minibroker.core import broker
+from minibroker.core import base
 from minibroker.model.exchanges import schedule
 from minibroker.model.queues import offsets, paged
 from minibroker.storage.commit import compaction
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["small_pages"]
 
 SIZES = (
-    (broker, "WORK_BATCH_SIZE", 3),
+    (base, "WORK_BATCH_SIZE", 3),
     (paged, "IN_MEMORY_ENTRIES", 6),
     (offsets, "IN_MEMORY_ENTRIES", 6),
     (stores, "IN_MEMORY_ENTRIES", 6),

@@ -228,7 +228,7 @@ def bench_pauses(
     number = max(sized(NUMBER), 100)
 
     def longest() -> tuple[float, float]:
-        with patch("minibroker.core.broker.threading.RLock", Lock):
+        with patch("minibroker.core.base.threading.RLock", Lock):
             broker = Broker()
         with broker:
             lock: Any = broker._lock

@@ -80,7 +80,7 @@ def test_reading_gives_the_results_of_an_upgraded_directory(directory, names, tm
 
 
 def test_the_whole_overdue_backlog_is_shown(directory, monkeypatch):
-    monkeypatch.setattr("minibroker.core.broker.OVERDUE_AT_OPENING", 1)
+    monkeypatch.setattr("minibroker.core.directory.OVERDUE_AT_OPENING", 1)
     assert ready(Api(directory.as_uri())) == 700
 
 

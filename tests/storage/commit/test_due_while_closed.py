@@ -195,8 +195,8 @@ BACKLOG = 40
 @pytest.fixture(params=["delayed", "classic", "quorum"])
 def backlog(request, world, channel, clock, monkeypatch) -> Iterator[tuple[Broker, StallingClock]]:
     """Yield a broker whose timer thread is stalled, and which had `BACKLOG` overdue messages."""
-    monkeypatch.setattr("minibroker.core.broker.OVERDUE_AT_OPENING", 4)
-    monkeypatch.setattr("minibroker.core.broker.WORK_BATCH_SIZE", 2)
+    monkeypatch.setattr("minibroker.core.directory.OVERDUE_AT_OPENING", 4)
+    monkeypatch.setattr("minibroker.core.base.WORK_BATCH_SIZE", 2)
     if request.param == "delayed":
         kind = {"x-delayed-type": "fanout"}
         channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)

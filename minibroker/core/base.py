@@ -1,0 +1,311 @@
+"""The lifecycle of a broker: assembling the model, running its timers, closing and forking."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from base64 import urlsafe_b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Self, cast
+
+from ..clock import Clock, ManualClock, SystemClock
+from ..common.failures import FailureLog, logger
+from ..common.forks import reset_lock_after_fork
+from ..common.time_slices import run_in_slices, yield_and_acquire
+from ..common.userfiles import absolute_path
+from ..errors import ConnectionForced
+from ..model.broker_model import BrokerModel
+from ..model.locks import InheritedLock
+from ..model.profile import Profile, get_profile
+from ..model.timers import Timer, Timers
+from .ticker import Ticker
+
+if TYPE_CHECKING:
+    from ..history import MessageHistory
+    from ..server.mqtt.clients import VHostClients
+    from ..server.sockets import Listener
+    from ..storage import commit
+
+WORK_BATCH_SIZE = 256
+"""The number of entries that a queue drops or delivers at a time before other threads
+get the lock.
+"""
+CLOSE_CALLBACK = "an on_close callback"
+
+
+class BrokerBase:
+    """The lock, clock and model that all parts of a broker use. `Broker` documents the arguments.
+
+    It starts without a virtual host, and with its data directory not yet open.
+    """
+
+    def __init__(
+        self,
+        clock: Clock | None,
+        profile: str | Profile,
+        memory_limit: int | None = None,
+        blocked_timeout: float | None = None,
+        path: str | bytes | os.PathLike[str] | None = None,
+        history: int = 0,
+    ) -> None:
+        self.clock: Clock = SystemClock() if clock is None else clock
+        self.profile = get_profile(profile)
+        self.closed = False
+        self.directory = None if path is None else str(absolute_path(path))
+        """The absolute path of the data directory, or `None` if there is none."""
+        self._location = "in memory" if self.directory is None else f"on {self.directory}"
+        """A phrase that identifies this broker in the error that a forked child receives."""
+        self.started_at = self.clock.now()
+        """The time at which the broker was created, in milliseconds since the epoch."""
+        self._listeners: list[Listener] = []
+        """The network listeners of all protocols."""
+        self._mqtt_clients: dict[str, VHostClients] = {}
+        """The MQTT state that all servers share, by virtual host name. The servers create it."""
+        self._on_close: list[Callable[[], None]] = []
+        self._lock = threading.RLock()
+        self._durability: commit.Durability | None = None
+        self._ticker: Ticker | None = None
+        self._clock_offset = 0
+        """The number of milliseconds by which the timers' time is ahead of `clock`."""
+        self._model = self._new_model(memory_limit, blocked_timeout)
+        """The virtual hosts and broker-wide state, for use by servers and storage."""
+        self._message_history = self._new_history(history, memory_limit) if history else None
+        """The most recent messages with their journeys, or `None` if the history is disabled."""
+        self._prepare()
+        if self._message_history is not None:
+            self._model.observer = self._message_history.observer
+        self.users = self._model.users
+        self.vhosts = self._model.vhosts
+        self.timers = self._model.timers
+        if isinstance(self.clock, ManualClock):
+            self.clock._attach(self)
+
+    def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
+        failed = FailureLog().report
+        # With a manual clock, work is not split up, because the rest would not run until the clock
+        # advances.
+        timers, batch_size = Timers(), sys.maxsize
+        if not isinstance(self.clock, ManualClock):
+            self._ticker = Ticker(self, self.clock, failed)
+            timers, batch_size = (
+                Timers(self._ticker.on_earlier_deadline, self._timer_failed),
+                WORK_BATCH_SIZE,
+            )
+        return BrokerModel(
+            self.clock.now,
+            _random_token,
+            self._lock,
+            self.profile,
+            timers=timers,
+            wall_clock=getattr(
+                self.clock, "wall", None
+            ),  # A manual clock has no separate wall time.
+            uptime=getattr(self.clock, "_uptime", lambda: None),
+            work_batch_size=batch_size,
+            memory_limit=memory_limit,
+            unblocked=threading.Condition(self._lock),
+            blocked_timeout=blocked_timeout,
+            wait_for_lock=yield_and_acquire,
+            on_error=failed,
+            on_warning=logger.warning,
+        )
+
+    def _new_history(self, limit: int, memory_limit: int | None) -> MessageHistory:
+        from ..history import MessageHistory  # noqa: PLC0415 -- most embedded brokers have none
+
+        clock = self.clock
+        # `time.time` takes a fifth as long as `SystemClock.now`, and is called twice per message.
+        seconds = time.time if type(clock) is SystemClock else lambda: clock.now() / 1000
+        history = MessageHistory(self._lock, seconds, limit)
+        history.fit_into(memory_limit)
+        return history
+
+    def _prepare(self) -> None:
+        """Hook for the test kit to extend `_model` before the first virtual host is created."""
+
+    # -- Flow control
+
+    @property
+    def blocked(self) -> str | None:
+        """The reason why publishers are blocked, or `None` if they are not.
+
+        The cause is either a memory alarm or a data directory that cannot be written. Consumers are
+        not affected.
+        """
+        with self._lock:
+            flow_control = self._model.flow_control
+            return flow_control.detail if flow_control.blocked_reason else None
+
+    @property
+    def memory_used(self) -> int | None:
+        """The number of bytes that count towards `memory_limit`, or `None` without a limit."""
+        return None if self._model.alarm is None else self._model.alarm.used
+
+    # -- Timers
+
+    def _next_deadline(self) -> int | None:
+        """Return when the next timer is due, in milliseconds since the epoch on
+        `clock`, or `None`.
+        """
+        with self._lock:
+            when = self.timers.next
+            return None if when is None else when - self._clock_offset
+
+    def _run_due(self, now: int) -> None:
+        """Run the timers that are due at `now`, releasing the lock periodically.
+        Called by clocks.
+        """
+        errors: list[Exception] = []
+
+        def run_next() -> bool:
+            nonlocal now
+            if self.timers.backlog_until is not None:  # Other timers come due in the meantime.
+                now = self.clock.now()
+            try:
+                return not self.closed and self.timers.run_next(now + self._clock_offset)
+            except Exception as error:  # noqa: BLE001 -- raised after the other timers have run
+                errors.append(error)
+                return True
+
+        run_in_slices(self._lock, run_next, self._commit_if_backlogged)
+        if errors:
+            raise errors[0]
+
+    def _commit_if_backlogged(self) -> None:
+        """Commit between two time slices of a long operation, if it has produced many changes."""
+        if self._durability is not None:
+            self._durability.committer.commit_if_backlogged()
+
+    def _timer_failed(self, timer: Timer, error: Exception) -> None:
+        self._model.on_error(f"timer {timer.description} (will be retried)", error)
+
+    # -- Closing
+
+    def on_close(self, callback: Callable[[], None]) -> None:
+        """Register a callback to run once when the broker closes.
+
+        The callback runs after deliveries have stopped and before connections are closed. If the
+        broker is already closed, it runs immediately. An exception from the callback is logged, not
+        raised.
+
+        Args:
+            callback: A function that takes no arguments.
+        """
+        with self._lock:
+            if not self.closed:
+                self._on_close.append(callback)
+                return
+        self._call_and_log(CLOSE_CALLBACK, callback)
+
+    def _remove_close_callback(self, callback: Callable[[], None]) -> None:
+        """Unregister a callback that was passed to `on_close`, if it is still registered."""
+        with suppress(ValueError):
+            self._on_close.remove(callback)
+
+    def close(self) -> None:
+        """Close all connections and servers, stop the timers and release the data directory.
+
+        When this returns, all durable state is on disk, regardless of the `fsync` setting. If an
+        `on_close` callback or closing a connection fails, the error is logged and the broker still
+        closes. Closing the broker again has no effect.
+
+        Raises:
+            LogError: Some changes could not be written to disk. The broker is closed anyway.
+        """
+        if self._model.inherited_by_fork:
+            self.closed = True
+            return
+        self._model.stop_deliveries(self._model.connections())
+        self._run_close_callbacks()
+        with self._lock:
+            if self.closed:
+                return
+            # Stop deliveries again, for connections that were opened in the meantime.
+            for connection in self._model.stop_deliveries(self._model.connections()):
+                self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
+            self.closed = True
+            # A move may be blocked there, without a connection.
+            self._model.flow_control.interrupt()
+        self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
+        self._stop_clock()
+        self._close_storage()
+
+    def _close_storage(self) -> None:
+        if self._durability is not None:
+            self._durability.close()
+
+    def _run_close_callbacks(self) -> None:
+        # Ends when the list is empty, even if other threads pop from it.
+        with suppress(IndexError):
+            while True:
+                self._call_and_log(CLOSE_CALLBACK, self._on_close.pop())
+
+    def _forked(self, parent: int) -> None:
+        """Disable the broker in a forked child, because it belongs to the parent.
+
+        Afterwards `close` does nothing, and all other calls raise `BrokerElsewhere`. See
+        `forks.on_fork`.
+        """
+        reset_lock_after_fork(self._lock)  # Code that still uses the old lock must not deadlock.
+        if self.closed:
+            return
+        serve = "broker.listen() and connect to it with an amqp:// or minibroker:// URL"
+        if self.directory is not None:
+            serve = "broker.share() and connect to it with a file: URL that has ?shared=true"
+        lock = InheritedLock(
+            f"the broker {self._location} belongs to the parent process {parent} and cannot be "
+            f"used after a fork: open it after forking, or serve it from one process with {serve}"
+        )
+        self._model.disable_after_fork(lock)
+        self._lock = cast("threading.RLock", lock)
+        if self._ticker is not None:
+            self._ticker.forked()
+        if isinstance(self.clock, ManualClock):
+            self.clock._detach(self)
+        if self._durability is not None:
+            self._durability.forked()
+
+    def _call_and_log(self, operation: str, call: Callable[[], object]) -> None:
+        try:
+            call()
+        except Exception as error:  # noqa: BLE001 -- logged below
+            self._model.on_error(operation, error)
+
+    def _ensure_open(self) -> None:
+        with self._lock:
+            if self.closed:
+                raise ConnectionForced("the broker is closed")
+
+    def _ensure_not_forked(self) -> None:
+        """Raise `BrokerElsewhere` if this process is a forked child."""
+        with self._lock:
+            pass
+
+    def _stop_clock(self) -> None:
+        if self._ticker is not None:
+            self._ticker.stop()
+        if isinstance(self.clock, ManualClock):
+            self.clock._detach(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<Broker {self.profile.name} {len(self.vhosts)} virtual hosts>"
+
+
+def _random_token() -> str:
+    """Return `secrets.token_urlsafe(16)`, without that module's slow import of OpenSSL."""
+    return urlsafe_b64encode(os.urandom(16)).rstrip(b"=").decode()
