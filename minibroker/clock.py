@@ -12,10 +12,9 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from datetime import timedelta
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
 from typing import Protocol, TypeAlias
-
-from .common.boots import boot_id
 
 __all__ = ["Clock", "Driver", "Duration", "ManualClock", "SystemClock", "parse_duration"]
 
@@ -103,6 +102,33 @@ SUSPEND_AWARE_CLOCK = _suspend_aware_clock()
 _WALL_CLOCK = time.time_ns
 
 
+@cache
+def _boot_id() -> str | None:
+    """Return a random ID that changes at each boot, or `None` if the system has none.
+
+    The system's monotonic clock is valid only within one boot.
+    """
+    try:
+        if sys.platform == "darwin":
+            return _read_sysctl(b"kern.bootsessionuuid")
+        if sys.platform == "linux":
+            return Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip() or None
+    except (OSError, ImportError):
+        pass
+    return None
+
+
+def _read_sysctl(name: bytes) -> str | None:
+    import ctypes  # noqa: PLC0415 -- slow to import
+
+    value = ctypes.create_string_buffer(64)
+    size = ctypes.c_size_t(len(value))
+    failed = ctypes.CDLL(None).sysctlbyname(
+        name, value, ctypes.byref(size), None, ctypes.c_size_t()
+    )
+    return None if failed else value.value.decode("ascii") or None
+
+
 class SystemClock:
     """The default clock, which reads the system time once and then advances monotonically.
 
@@ -141,7 +167,7 @@ class SystemClock:
         They do not apply if the caller has replaced a clock, for example to simulate downtime.
         """
         is_real = self._wall is _WALL_CLOCK and self._monotonic is SUSPEND_AWARE_CLOCK
-        boot = boot_id() if is_real else None
+        boot = _boot_id() if is_real else None
         return None if boot is None else (boot, self._monotonic() // 1_000_000)
 
 

@@ -18,8 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from minibroker.common import forks
-from minibroker.common.drain_timeouts import NothingPending
-from minibroker.common.real_time import monotonic
+from minibroker.common.real_time import NothingPending, monotonic
 
 from .blocking.redialling import Redialler
 from .exceptions import ConnectionLost

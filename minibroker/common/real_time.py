@@ -1,4 +1,4 @@
-"""Real elapsed time, unaffected by tests that freeze the clock."""
+"""Real elapsed time and timeouts, unaffected by tests that freeze the clock."""
 
 from __future__ import annotations
 
@@ -21,6 +21,16 @@ monotonic: Callable[[], float] = partial(
     getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic)
 )
 """A `time.monotonic` that freezegun does not freeze."""
+
+
+class NothingPending(TimeoutError):
+    """A `drain` that must not wait has found no event."""
+
+
+def drain_timeout(timeout: float | None) -> TimeoutError:
+    """Return the error for a `drain` whose timeout has expired."""
+    kind = NothingPending if timeout == 0 else TimeoutError
+    return kind(f"nothing arrived within {timeout} seconds")
 
 
 @contextmanager

@@ -14,8 +14,7 @@ from math import inf
 from typing import cast
 
 from ..common.delivery_index import DeliveryIndex
-from ..common.drain_timeouts import drain_timeout
-from ..common.real_time import monotonic
+from ..common.real_time import drain_timeout, monotonic
 from ..errors import MiniBrokerError
 from ..model.channel import Channel
 from ..model.connection import Event, WaitableConnection

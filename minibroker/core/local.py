@@ -8,7 +8,7 @@ from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Self
 
-from ..common.drain_timeouts import drain_timeout
+from ..common.real_time import drain_timeout
 from ..common.time_slices import run_in_slices
 from ..errors import AMQPError, ConnectionForced
 from ..model.access import UNRESTRICTED, Access

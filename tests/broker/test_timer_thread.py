@@ -8,8 +8,8 @@ import threading
 
 import pytest
 
-from minibroker.core import ticker as ticker_module
-from minibroker.core.ticker import Ticker
+from minibroker.core import base
+from minibroker.core.base import Ticker
 
 from ..support.waiting import TIMEOUT
 
@@ -127,7 +127,7 @@ def test_only_a_deadline_before_the_next_check_wakes_the_thread(deadline, wakes)
     driver = FakeDriver(60_000)
     ticker = ticker_of(driver)
     ticker._thread = threading.current_thread()
-    assert ticker._run_due() == ticker_module.MAX_SLEEP
+    assert ticker._run_due() == base.MAX_SLEEP
     ticker.on_earlier_deadline(deadline)
     assert ticker._wakeup.is_set() is wakes
 
@@ -152,7 +152,7 @@ def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch)
                 raise LookupError(self.failures)
             return super()._next_deadline()
 
-    monkeypatch.setattr(ticker_module, "RETRY_DELAY", 0.001)
+    monkeypatch.setattr(base, "RETRY_DELAY", 0.001)
     driver, failures = Failing(900), list[str]()
     ticker = Ticker(driver, FastClock(), lambda what, error: failures.append(f"{what}: {error!r}"))
     ticker.on_earlier_deadline(900)

@@ -17,8 +17,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, cast
 
-from minibroker.common.drain_timeouts import drain_timeout
-from minibroker.common.real_time import monotonic
+from minibroker.common.real_time import drain_timeout, monotonic
 
 from .. import exceptions
 from ..protocol import deadlines
