@@ -13,11 +13,11 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Collection, Mapping
-from contextlib import AsyncExitStack, ExitStack, closing, suppress
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, Protocol, TextIO, TypeAlias
 
 from ..broker.broker import Broker
 from ..common.descriptors import raise_open_file_limit
@@ -44,9 +44,8 @@ from .startup import prepare
 
 if TYPE_CHECKING:
     from .kit import BrokerUnderTest
-    from .rabbitmq_tools.managed_node import ManagedNode
-    from .rabbitmq_tools.nodes import PreviousRun
 
+CANNOT_START = 2
 CLOSE_TIMEOUT = 2.5
 """Seconds that clients get to respond at shutdown, so that shutdown takes less than five in all."""
 READY_INTERVAL = 0.5
@@ -101,19 +100,61 @@ def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) 
     )
 
 
-def _run(options: argparse.Namespace, previous: PreviousRun | None = None) -> int:
-    """Serve. `rabbitmq-server` passes the previous run, whose ports and durable state continue."""
-    if setup_options.is_requested(vars(options)):
-        from .setup.serving import serve  # noqa: PLC0415 -- optional
+def _run(options: argparse.Namespace) -> int:
+    given = vars(options)
+    return _serve_container(given) if setup_options.is_requested(given) else serve(given, _manage)
 
-        return serve(vars(options))
+
+def _serve_container(given: Mapping[str, Any]) -> int:
+    from .server_process import StartupError  # noqa: PLC0415 -- optional
+    from .setup.serving import Supervisor  # noqa: PLC0415 -- optional
+
     try:
-        config = collect(vars(options), os.environ)
+        return Supervisor(*setup_options.resolve(given)).run()
+    except (OptionError, StartupError, OSError) as error:
+        if str(error):  # the broker has already shown the cause of a failed start
+            print(f"minibroker: {str(error).removeprefix('minibroker: ')}", file=sys.stderr)
+        return CANNOT_START
+
+
+def _manage(process: BrokerProcess) -> NodeManager:
+    from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
+
+    return ManagedNode(process)
+
+
+class NodeManager(Protocol):
+    """Performs the operations of RabbitMQ's tools on a process with a `--ctl-dir`."""
+
+    waiting_for_exit: list[int]
+    """The descriptors of the tools that wait until the node has exited."""
+
+    def load_state(self) -> None:
+        """Restore the state of a restarted in-memory broker. Raises `OptionError`."""
+
+    def running(self) -> AbstractAsyncContextManager[None]:
+        """Open the broker's ports, and accept the tools until the context exits."""
+        ...
+
+    def save_state(self) -> None:
+        """Save an in-memory broker that `rabbitmq-server` may start again. Raises `OptionError`."""
+
+    def close(self) -> None:
+        """Release the node's name."""
+
+
+Manage: TypeAlias = Callable[["BrokerProcess"], NodeManager]
+
+
+def serve(given: Mapping[str, Any], manage: Manage) -> int:
+    """Serve until a signal arrives, and return the exit status. `collect` describes `given`."""
+    try:
+        config = collect(given, os.environ)
         loop = set_up_process(config, os.environ)
-        return BrokerProcess(vars(options), config).run(loop, previous)
+        return BrokerProcess(given, config).run(loop, manage)
     except OptionError as error:
         print(f"minibroker: {error}", file=sys.stderr)
-        return 2
+        return CANNOT_START
 
 
 def set_up_process(
@@ -193,7 +234,7 @@ class BrokerProcess:
         )
         self._ready = ReadyFile(config.ready_file) if config.ready_file else None
         self._ready_content: dict[str, object] | None = None
-        self._node: ManagedNode | None = None
+        self._node: NodeManager | None = None
         """The target of the RabbitMQ tools, with `--ctl-dir`."""
         self._serving_lock: ServingLock | None = None
         self._while_open = ExitStack()
@@ -205,7 +246,7 @@ class BrokerProcess:
         self._reload_pending = False
         """Whether SIGHUP arrived during startup, before a reload was possible."""
 
-    def run(self, loop: asyncio.AbstractEventLoop, previous: PreviousRun | None = None) -> int:
+    def run(self, loop: asyncio.AbstractEventLoop, manage: Manage) -> int:
         """Serve until a signal arrives, and return the exit status."""
         raise_open_file_limit()
         # Until the broker is ready, a signal exits immediately: nothing has been confirmed yet.
@@ -213,14 +254,12 @@ class BrokerProcess:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
             signal.signal(SIGHUP, self._defer_reload)
-        return self._run_in(loop, previous)
+        return self._run_in(loop, manage)
 
-    def _run_in(self, loop: asyncio.AbstractEventLoop, previous: PreviousRun | None) -> int:
+    def _run_in(self, loop: asyncio.AbstractEventLoop, manage: Manage) -> int:
         with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as stack:
             if self.config.ctl_dir is not None:
-                from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
-
-                self._node = stack.enter_context(closing(ManagedNode(self, previous)))
+                self._node = stack.enter_context(closing(manage(self)))
             self.open_broker()
             try:
                 if self._node is not None:

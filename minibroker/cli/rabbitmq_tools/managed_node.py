@@ -15,7 +15,6 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from ...broker.broker import Broker
@@ -30,19 +29,17 @@ from ...storage.segments.segment import is_segment
 from ..option_table import OPTIONS, OptionError
 from ..ports import CONTROL, Ports, ports_of, with_previous_ports
 from ..rabbitmq_conf.directory import Directory
+from ..serve import BrokerProcess, NodeManager
 from ..startup import prepare
 from .endpoint import Endpoint, Request
 from .node_plugins import NodePlugins
 from .node_settings import NodeSettings
 from .nodes import NodeDirectory, PreviousRun, startup_variables
 
-if TYPE_CHECKING:
-    from ..serve import BrokerProcess
-
 logger = logging.getLogger("minibroker.serve")
 
 
-class ManagedNode:
+class ManagedNode(NodeManager):
     """Holds a node's name in the `--ctl-dir` until it is closed, and performs operations on it.
 
     Raises:
@@ -77,8 +74,7 @@ class ManagedNode:
             process.config = with_previous_ports(process.config, self._ports)
         self._plugins = NodePlugins(process, self._directory, self._ports, previous)
         self._is_stop_requested = False
-        self.waiting_for_exit: list[int] = []
-        """The descriptors of the tools that wait until the node has exited."""
+        self.waiting_for_exit = []
         self._busy = asyncio.Lock()
         self._has_implicit_guest = True
         self._operations: dict[str, Callable[[Request], Awaitable[object]]] = {

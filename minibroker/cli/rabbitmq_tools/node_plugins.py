@@ -5,17 +5,14 @@ from __future__ import annotations
 import logging
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from ...server.protocols import BY_PLUGIN
 from ..option_table import OptionError
 from ..options import collect
 from ..ports import Ports, with_previous_ports
+from ..serve import BrokerProcess
 from .nodes import NodeDirectory, PreviousRun
 from .plugin_table import DEFAULT_PLUGINS, read_plugins, with_dependencies
-
-if TYPE_CHECKING:
-    from ..serve import BrokerProcess
 
 logger = logging.getLogger("minibroker.serve")
 

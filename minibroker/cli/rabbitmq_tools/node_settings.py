@@ -13,7 +13,6 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ...broker.broker import Broker
 from ...common.process_memory import available_memory, release_free_memory
@@ -21,10 +20,8 @@ from ...management.process import memory_used
 from ...model.alarm import ProcessAlarm
 from ...model.flow_control import DISK_WATERMARK, MEMORY_WATERMARK
 from ..option_table import OptionError
+from ..serve import BrokerProcess
 from .endpoint import Request
-
-if TYPE_CHECKING:
-    from ..serve import BrokerProcess
 
 CHECK_INTERVAL = 1.0
 """Seconds between two comparisons with a watermark."""

@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .. import make_parser
 from ..rabbitmqadmin.container_view import BROKER_FILE, VARIABLE, ContainerView
 from ..rabbitmqadmin.notices import warn
 from ..terminal import escaping_output
@@ -67,10 +66,11 @@ def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
         given = _default_options(directory, parent_pid) | variables
     if "data" in given and directory.stopped_state.exists():
         _move_stopped_state(directory, Path(given["data"]).expanduser().resolve())
-    options = make_parser().parse_args(["serve"])
-    vars(options).update(given)
+    from ..serve import serve  # noqa: PLC0415 -- the other tools do not need the broker
+    from .managed_node import ManagedNode  # noqa: PLC0415 -- as above
+
     with escaping_output():
-        return int(options.run(options, previous))
+        return serve(given, lambda process: ManagedNode(process, previous))
 
 
 def _enter_container(view_file: Path) -> None:

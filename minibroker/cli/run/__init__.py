@@ -14,6 +14,7 @@ from .. import serve
 from ..option_table import OptionError
 from ..processes import SIGHUP
 from ..rabbitmq_tools.launchers import TOOLS, tool_command
+from ..serve import CANNOT_START
 from ..server_process import ServerProcess, StartupError
 from ..setup import setup_options
 from ..setup.run_broker import report
@@ -21,7 +22,6 @@ from ..setup.sequence import running_broker
 from . import applications
 from .command import SIGNAL_STATUS, CannotRun, run_command
 
-CANNOT_START = 2
 EXPLORE_OPTIONS = ("supervised", "reset", "explore_option", "baseline")
 """The options that require `--explore`."""
 

@@ -22,12 +22,14 @@ from ...testing.explore.result import Exploration
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
+from .. import make_parser
 from ..option_table import OPTIONS, OptionError
 from ..setup import setup_options
 from ..setup.option_values import concealed
 from ..setup.run_broker import report, serve_options
 from .applications import show_output
 from .reruns import CommandRunner
+from .server_thread import ServerThread
 
 UPDATE_BASELINE = "--update-baseline"
 NO_TRAFFIC = "no --app published or received a message during the test"
@@ -47,7 +49,8 @@ def explore(given: Mapping[str, Any], line: Sequence[str]) -> int:
         )
     except ValueError as error:
         raise OptionError(str(error)) from None
-    runner, start = CommandRunner(*setup_options.resolve(given), line), monotonic()
+    new_server = partial(ServerThread, lambda it: vars(make_parser().parse_args(["serve", *it])))
+    runner, start = CommandRunner(*setup_options.resolve(given), line, new_server), monotonic()
 
     def show_progress(text: str) -> None:
         report(f"exploring: {text} ({monotonic() - start:.0f} s)")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from typing import Any
@@ -33,7 +33,14 @@ FAILURE_LINES = 25
 class CommandRunner:
     """Runs one test command repeatedly. A failure to start raises only in the first run."""
 
-    def __init__(self, given: Mapping[str, Any], container: Container, line: Sequence[str]) -> None:
+    def __init__(
+        self,
+        given: Mapping[str, Any],
+        container: Container,
+        line: Sequence[str],
+        new_server: Callable[[], ServerThread],
+    ) -> None:
+        self._new_server = new_server
         self._given, self._container, self._line = given, container, line
         self._usual_duration: float | None = None
         self.status, self.failure = 0, ""
@@ -50,7 +57,7 @@ class CommandRunner:
         """
         run, is_rerun = Run(trial, is_command=True), self._usual_duration is not None
         with ExitStack() as stack:
-            server = stack.enter_context(ServerThread())
+            server = stack.enter_context(self._new_server())
             setup = running_broker(server, self._given, self._container, is_rerun)
             environment = stack.enter_context(setup)
             self._reset(environment)

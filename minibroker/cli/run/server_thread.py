@@ -8,14 +8,15 @@ import logging
 import socket
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from ...testing import TestBroker
-from .. import make_parser
 from ..option_table import OptionError
 from ..options import collect
+from ..rabbitmq_tools.managed_node import ManagedNode
 from ..serve import SWITCH_INTERVAL, BrokerProcess, set_up_process
 from ..server_process import ServerHost, StartupError
 
@@ -28,7 +29,7 @@ class _ThreadedBroker(BrokerProcess):
     def run_in_thread(self, loop: asyncio.AbstractEventLoop) -> int:
         """Serve until `stop` is called, and return the exit status."""
         try:
-            return self._run_in(loop, None)
+            return self._run_in(loop, ManagedNode)
         finally:
             for descriptor in self._node.waiting_for_exit if self._node else ():
                 socket.close(descriptor)
@@ -47,7 +48,11 @@ class _ThreadedBroker(BrokerProcess):
 class ServerThread(ServerHost):
     """A test broker in this process. Without `--test`, it has the defaults of `serve`."""
 
-    _status: int | None = None
+    def __init__(self, parse: Callable[[Sequence[str]], Mapping[str, Any]]) -> None:
+        """Install the tools. `parse` converts the arguments of `serve` to its options."""
+        super().__init__()
+        self._parse = parse
+        self._status: int | None = None
 
     @property
     def broker(self) -> TestBroker:
@@ -59,8 +64,9 @@ class ServerThread(ServerHost):
         self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
     ) -> None:
         """Start the broker, without waiting for it. Raises `OptionError`."""
-        words = ["serve", *options, f"--ready-file={self.ready_file}", f"--ctl-dir={self.tools}"]
-        given = vars(make_parser().parse_args(words))
+        given = self._parse(
+            [*options, f"--ready-file={self.ready_file}", f"--ctl-dir={self.tools}"]
+        )
         config = collect(given, environment)
         if config.data is not None:
             raise OptionError("--explore starts each run with an empty broker: omit --data")

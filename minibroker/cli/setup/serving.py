@@ -22,14 +22,12 @@ from ..container import Container
 from ..option_table import OptionError
 from ..options import PREFIX, collect
 from ..processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile
-from ..server_process import ServerProcess, StartupError
-from . import setup_options
+from ..server_process import ServerProcess
 from .run_broker import RunBroker
 from .sequence import Setup, own_config_file
 
 POLL_INTERVAL = 0.1
 """Seconds between checks of the broker's process and ready file."""
-CANNOT_START = 2
 logger = logging.getLogger("minibroker.serve")
 
 
@@ -37,17 +35,9 @@ class _Stopped(BaseException):
     """A signal has ended the set-up or the service."""
 
 
-def serve(given: Mapping[str, Any]) -> int:
-    """Set the broker up, serve until a signal arrives, and return the exit status."""
-    try:
-        return _Supervisor(*setup_options.resolve(given)).run()
-    except (OptionError, StartupError, OSError) as error:
-        if str(error):  # the broker has already shown the cause of a failed start
-            print(f"minibroker: {str(error).removeprefix('minibroker: ')}", file=sys.stderr)
-        return CANNOT_START
+class Supervisor:
+    """One run. Raises `OptionError`, `StartupError` or `OSError` if it cannot start."""
 
-
-class _Supervisor:
     def __init__(self, given: Mapping[str, Any], container: Container) -> None:
         # RabbitMQ's configuration is not complete until the scripts have run.
         variables = {name: it for name, it in os.environ.items() if name.startswith(PREFIX)}
@@ -72,6 +62,7 @@ class _Supervisor:
         self._log_position = 0
 
     def run(self) -> int:
+        """Set the broker up, serve until a signal arrives, and return the exit status."""
         for number in STOP_SIGNALS:
             signal.signal(number, self._on_stop_signal)
         if SIGHUP is not None:
