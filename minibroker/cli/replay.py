@@ -128,7 +128,7 @@ def run_replay(options: argparse.Namespace) -> int:
                 _show_topology(survey.topology)
             _show_messages(publishes(trace, selection))
             return EXIT_OK
-        with Targets(options.to) as targets:
+        with Targets(options.to, lambda line: print(line, file=sys.stderr)) as targets:
             return _replay(options, targets, survey, publishes(trace, selection))
     except (OSError, ValueError, MiniBrokerClientError) as error:
         _report(error)

@@ -7,7 +7,7 @@ confirm, because a rejection closes the channel and all other unconfirmed messag
 
 from __future__ import annotations
 
-import sys
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self, TypeAlias
@@ -37,7 +37,7 @@ MAX_UNCONFIRMED = 1000
 CONFIRM_TIMEOUT = 60.0
 """Seconds to wait for confirms."""
 MAX_REPORTED_REASONS = 10
-"""The maximum number of distinct rejection reasons that are printed."""
+"""The maximum number of distinct rejection reasons that are reported."""
 
 
 class DeclarationFailed(Exception):
@@ -79,10 +79,12 @@ def is_built_in(event: ExchangeDeclared) -> bool:
 class Target:
     """A connection to one virtual host of the target broker."""
 
-    def __init__(self, connection: Connection, counts: Counts) -> None:
+    def __init__(
+        self, connection: Connection, counts: Counts, report: Callable[[str], object]
+    ) -> None:
         """Connect to the broker. Raises `MiniBrokerClientError` or `OSError`."""
         self.connection = connection.connect()
-        self._counts = counts
+        self._counts, self._report = counts, report
         self._reasons: set[str] = set()
         self._accepting_exchanges: set[str] = set()
         """Exchanges that have accepted a message."""
@@ -202,7 +204,7 @@ class Target:
         if reason not in self._reasons and len(self._reasons) < MAX_REPORTED_REASONS:
             self._reasons.add(reason)
             about = f"exchange {route[0]!r}, routing key {route[1]!r}"
-            print(safe_message(f"rejected: {about}: {reason}"), file=sys.stderr)
+            self._report(safe_message(f"rejected: {about}: {reason}"))
 
     def mark_lost(self) -> None:
         """Count the confirms that have arrived, and all other messages as lost."""
@@ -273,9 +275,10 @@ def _may_be_rejected(event: Published) -> bool:
 class Targets:
     """The connections to the target broker, one per virtual host. A context manager closes them."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, report: Callable[[str], object] = lambda _: None) -> None:
+        """Store the URL. `report` receives a line for each new reason for a rejection."""
         self.counts = Counts()
-        self._url = url
+        self._url, self._report = url, report
         self._by_trace_vhost: dict[str, Target] = {}
         """Targets by recorded virtual host. If the URL names a virtual host, all map
         to that one.
@@ -292,7 +295,7 @@ class Targets:
             connection = Connection(self._url, virtual_host=vhost)
             broker_vhost = connection.parameters.virtual_host
             if broker_vhost not in self._by_broker_vhost:
-                self._by_broker_vhost[broker_vhost] = Target(connection, self.counts)
+                self._by_broker_vhost[broker_vhost] = Target(connection, self.counts, self._report)
             self._by_trace_vhost[vhost] = self._by_broker_vhost[broker_vhost]
         return self._by_trace_vhost[vhost]
 

@@ -35,7 +35,7 @@ def url(broker: Broker) -> Iterator[str]:
 
 @pytest.fixture
 def targets(url: str) -> Iterator[Targets]:
-    with Targets(url) as result:
+    with Targets(url, print) as result:
         yield result
 
 
@@ -164,7 +164,7 @@ def test_a_rejected_message_does_not_affect_other_messages(
         published("", jobs, properties=Properties(headers={"CC": "no list"})),
         published(none, "k"),
     ]
-    with Targets(amqp_server.url) as targets:
+    with Targets(amqp_server.url, print) as targets:
         targets.declare(topology(queue(jobs)))
         for wrong in refused:
             for number in range(20):
@@ -176,7 +176,7 @@ def test_a_rejected_message_does_not_affect_other_messages(
         raw.call(QueueDelete(jobs))
     assert count == 120
     assert targets.counts == Counts(126, refused=6)
-    message = capsys.readouterr().err
+    message = capsys.readouterr().out
     assert f"rejected: exchange '{none}', routing key 'k': basic.publish: (404)" in message
     assert message.count("404") == 1
     assert message.count("rejected: ") == 5
@@ -199,7 +199,7 @@ def test_a_nacked_message_counts_as_rejected(
         targets.publish(published("", "full"))
     targets.wait_for_confirms()
     assert targets.counts == Counts(3, refused=2)
-    assert "nacked by the broker" in capsys.readouterr().err
+    assert "nacked by the broker" in capsys.readouterr().out
 
 
 def test_unrecorded_bodies_are_filled_with_zeros(broker: Broker, targets: Targets) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from functools import partial
 from typing import TypeAlias
@@ -36,12 +36,22 @@ from .messages import (
     run_requeue,
     run_transfer,
 )
-from .objects import OBJECTS, run_close, run_declare, run_delete
+from .objects import OBJECTS, run_close, run_declare, run_delete, string_pairs
 from .tail import OUTCOMES, run_tail
+from .text import print_notice, print_requeue_plan
 
 Run: TypeAlias = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
+NOT_ON_BACKENDS = {
+    "after": ("--after", "its messages have no numbers; raise --count instead"),
+    "from": ("--from", "it has no message history"),
+    "until": ("--until", "it has no message history"),
+    "numbers": ("--number", "its messages have no numbers; use --limit instead"),
+    "unacked": ("--unacked", "only their consumer can read leased messages"),
+    "waiting": ("--waiting", "listing and changing jobs requires MiniBroker"),
+}
+"""The flag and the reason, by the name of the parsed option."""
 ALL_VHOSTS = {*LISTS, "tail"}
 """The commands that cover all virtual hosts by default."""
 WITHOUT_VHOST = {"status", "close", "user", "users", "vhost", "vhosts"}
@@ -111,12 +121,32 @@ def _run_in_vhost(run: Run, api: Api, options: Namespace) -> int | None:
 def _api_for(run: Run, options: Namespace) -> Api:
     url = chosen_url(options.url)
     if options.command in BACKEND_COMMANDS and is_backend_url(url):
-        from .backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
-
-        return BackendApi(url, options)
+        return _backend_api(url, options)
     if getattr(options, "transport_options", None):
         raise ValueError("--option requires the URL of a backend, such as redis://localhost/0")
     return Api(url, initialize=run is run_declare)
+
+
+def _backend_api(url: str, options: Namespace) -> Api:
+    from .backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
+    from .backend.session import Reports  # noqa: PLC0415 -- as above
+
+    for flag, reason in _unsupported_flags(options):
+        raise ValueError(f"{flag} is not supported on a backend: {reason}")
+    # Both use standard error, so that standard output is the same as for a broker.
+    reports = Reports(
+        lambda text: print_notice(f"minibroker: {safe_message(text)}"), print_requeue_plan
+    )
+    return BackendApi(url, string_pairs(options.transport_options), reports)
+
+
+def _unsupported_flags(options: Namespace) -> Iterator[tuple[str, str]]:
+    given = vars(options)
+    yield from (each for name, each in NOT_ON_BACKENDS.items() if given.get(name))
+    if options.vhost not in {None, "/"}:
+        yield "--vhost", "the URL and the transport option `prefix` select the queues"
+    if options.command == "peek" and options.exchange:
+        yield "--exchange", "delayed messages cannot be read until they are due"
 
 
 def _queue(parser: ArgumentParser) -> None:

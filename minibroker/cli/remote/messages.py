@@ -19,7 +19,15 @@ from .api import Api, NotFound, RequestRejected
 from .jobs import purge_waiting_jobs
 from .message_body import read_body
 from .objects import json_pairs, string_pairs
-from .text import as_text, counts_by_queue, print_json, requeue_plan, table, terminal_width
+from .text import (
+    as_text,
+    counts_by_queue,
+    print_json,
+    print_notice,
+    print_requeue_plan,
+    table,
+    terminal_width,
+)
 
 PREVIEW_BYTES = 500
 """Number of body bytes to request for a one-line preview."""
@@ -46,7 +54,7 @@ def run_peek(api: Api, options: Namespace) -> None:
     except NotFound:
         # Raises if the object is missing. Otherwise the broker does not support `peek`.
         api.get(kind, vhost, options.name)
-        page = rabbitmq.peek(api, vhost, options.name, body)
+        page = rabbitmq.peek(api, vhost, options.name, body, print_notice)
     if options.json:
         print_json(page)
     elif criteria and not page["messages"]:
@@ -262,7 +270,7 @@ def run_requeue(api: Api, options: Namespace) -> int:
             plan = api.request("POST", *path, "requeue-plan", body=body, timeout=None)
     if not options.dry_run:
         if plan and plan["targets"]:
-            print(requeue_plan(_targets(plan)), file=sys.stderr)
+            print_requeue_plan(_targets(plan))
         return _change_messages(api, options, "requeue", body, "requeued")
     if plan is None:
         api.get(*path)  # raises if the queue is missing
@@ -294,7 +302,7 @@ def _change_messages(
             api.get("queues", vhost, body["to"])
         if "exchange" in body:
             api.get("exchanges", vhost, body["exchange"] or "amq.default")
-        found = rabbitmq.move_with_shovel(api, vhost, options.name, verb, body)
+        found = rabbitmq.move_with_shovel(api, vhost, options.name, verb, body, print_notice)
     return _print_result(options, found, done)
 
 

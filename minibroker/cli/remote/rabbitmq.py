@@ -6,8 +6,8 @@ Source: RabbitMQ documentation, "HTTP API" and "Dynamic Shovels".
 from __future__ import annotations
 
 import secrets
-import sys
 import time
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
@@ -27,7 +27,9 @@ GET_AND_REQUEUE = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"
 """The body of a `get` request that fetches the first message and requeues it."""
 
 
-def peek(api: Api, vhost: str, queue: str, parameters: dict[str, Any]) -> dict[str, Any]:
+def peek(
+    api: Api, vhost: str, queue: str, parameters: dict[str, Any], warn: Callable[[str], None]
+) -> dict[str, Any]:
     """Fetch and requeue the first messages of a queue, warning that they become redelivered.
 
     Raises:
@@ -55,10 +57,9 @@ def peek(api: Api, vhost: str, queue: str, parameters: dict[str, Any]) -> dict[s
         body["truncate"] = DECODED_BYTES
     found = api.request("POST", "queues", vhost, queue, "get", body=body)
     if found:
-        print(
+        warn(
             "minibroker peek: RabbitMQ can only peek by fetching and requeueing, so these "
-            "messages are now marked as redelivered",
-            file=sys.stderr,
+            "messages are now marked as redelivered"
         )
     return {"messages": found, "next": None}
 
@@ -80,7 +81,12 @@ def _version(api: Api) -> str:
 
 
 def move_with_shovel(
-    api: Api, vhost: str, queue: str, verb: str, parameters: dict[str, Any]
+    api: Api,
+    vhost: str,
+    queue: str,
+    verb: str,
+    parameters: dict[str, Any],
+    warn: Callable[[str], None],
 ) -> dict[str, Any]:
     """Move all of a queue's messages with a shovel that deletes itself when it is done.
 
@@ -117,10 +123,9 @@ def move_with_shovel(
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
     if "exchange" in parameters:
-        print(
+        warn(
             "warning: RabbitMQ drops the messages that the exchange routes to no queue, and counts "
-            "them as moved; a queue is a safer target",
-            file=sys.stderr,
+            "them as moved; a queue is a safer target"
         )
     _wait_for_shovel(api, path, (vhost, queue))
     count = _remaining_count(api, source)

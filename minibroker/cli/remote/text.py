@@ -102,9 +102,14 @@ def counts_by_queue(counts: Iterable[tuple[str, int]]) -> str:
     return ", ".join(f"{count} to {printable(queue)}" for queue, count in counts)
 
 
-def requeue_plan(counts: Iterable[tuple[str, int]]) -> str:
-    """Return the line that names the target queues before messages are requeued."""
-    return f"requeueing {counts_by_queue(counts)}"
+def print_notice(text: str) -> None:
+    """Print a line to standard error."""
+    print(text, file=sys.stderr)
+
+
+def print_requeue_plan(counts: Iterable[tuple[str, int]]) -> None:
+    """Print the line that names the target queues before messages are requeued."""
+    print_notice(f"requeueing {counts_by_queue(counts)}")
 
 
 def print_warnings(warnings: Iterable[str | None]) -> None:

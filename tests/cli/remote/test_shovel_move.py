@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker.cli.remote import rabbitmq
+from minibroker.cli.remote.text import print_notice
 
 
 @pytest.mark.parametrize("target", ["to", "exchange"])
@@ -12,5 +13,5 @@ def test_only_a_move_to_an_exchange_warns_about_unroutable_messages(target, monk
     api = SimpleNamespace(get=lambda *_: {"arguments": {}}, request=lambda *_, **__: None)
     monkeypatch.setattr(rabbitmq, "_wait_for_shovel", lambda *_: None)
     monkeypatch.setattr(rabbitmq, "_remaining_count", lambda *_: 0)
-    rabbitmq.move_with_shovel(api, "/", "jobs", "move", {target: "other"})
+    rabbitmq.move_with_shovel(api, "/", "jobs", "move", {target: "other"}, print_notice)
     assert ("routes to no queue" in capsys.readouterr().err) == (target == "exchange")

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
@@ -27,17 +26,7 @@ from ....model.message import Message, build_message
 from ..api import Api, RequestRejected, Unreachable
 from .moving import move, requeue
 from .peeking import peek
-from .session import NAMESPACE_HINT, Session, notice
-
-UNSUPPORTED_FLAGS = {
-    "after": ("--after", "its messages have no numbers; raise --count instead"),
-    "from": ("--from", "it has no message history"),
-    "until": ("--until", "it has no message history"),
-    "numbers": ("--number", "its messages have no numbers; use --limit instead"),
-    "unacked": ("--unacked", "only their consumer can read leased messages"),
-    "waiting": ("--waiting", "listing and changing jobs requires MiniBroker"),
-}
-"""The flag and the reason, by the name of the parsed option."""
+from .session import NAMESPACE_HINT, Reports, Session
 
 
 class BackendApi(Api):
@@ -52,16 +41,21 @@ class BackendApi(Api):
         "was dropped"
     )
 
-    def __init__(self, url: str, options: Namespace) -> None:
-        """Check the command's flags. Raises `ValueError` for one that backends do not support."""
-        for flag, reason in _unsupported_flags(options):
-            raise ValueError(f"{flag} is not supported on a backend: {reason}")
-        self._url = url
-        self._option_pairs: list[str] | None = options.transport_options
+    def __init__(self, url: str, options: Mapping[str, str], reports: Reports) -> None:
+        """Store the URL and the transport options, whose values are text."""
+        self._url, self._options, self._reports = url, options, reports
+
+    @contextmanager
+    def _session(self) -> Iterator[Session]:
+        with (
+            _command_errors(self._reports),
+            closing(Session(self._url, self._options, self._reports)) as session,
+        ):
+            yield session
 
     def request(self, method: str, *names: str, body: Any = None, **_: Any) -> Any:
         """Handle a request of one of the `BACKEND_COMMANDS`. Raises the errors of `Api.request`."""
-        with _command_errors(), closing(Session(self._url, self._option_pairs)) as session:
+        with self._session() as session:
             if method == "GET":
                 return _list_queues(session)
             name, action = names[2:]
@@ -69,25 +63,16 @@ class BackendApi(Api):
 
     def max_body_size(self, other_bytes: int) -> int:
         """Return the size of the largest body that the backend accepts."""
-        with _command_errors(), closing(Session(self._url, self._option_pairs)) as session:
+        with self._session() as session:
             return session.remote.driver.features.max_message_size
 
 
-def _unsupported_flags(options: Namespace) -> Iterator[tuple[str, str]]:
-    given = vars(options)
-    yield from (each for name, each in UNSUPPORTED_FLAGS.items() if given.get(name))
-    if options.vhost not in {None, "/"}:
-        yield "--vhost", "the URL and the transport option `prefix` select the queues"
-    if options.command == "peek" and options.exchange:
-        yield "--exchange", "delayed messages cannot be read until they are due"
-
-
 @contextmanager
-def _command_errors() -> Iterator[None]:
-    """Convert the client's errors to those of `Api`, and print each warning as one line."""
+def _command_errors(reports: Reports) -> Iterator[None]:
+    """Convert the client's errors to those of `Api`, and each warning to a notice."""
     try:
         with warnings.catch_warnings(action="always", category=UsageWarning):
-            warnings.showwarning = lambda message, *_, **__: notice(message)
+            warnings.showwarning = lambda message, *_, **__: reports.notice(message)
             yield
     except ImportError as error:
         raise Unreachable(str(error)) from None
@@ -110,22 +95,24 @@ def _list_queues(session: Session) -> list[Row]:
     for name in session.options.get("predefined_queues") or ():
         session.find(name)
     if session.remote.kombu.uses_envelope:
-        notice("queues that only Kombu programs have declared are not listed, but work by name")
+        session.notice(
+            "queues that only Kombu programs have declared are not listed, but work by name"
+        )
     queues = [each for _, each in sorted(session.vhost.queues.items())]
     if not queues and not session.has_declarations:
         raise RequestRejected("queues cannot be listed with create=false: none are declared")
     if not queues and not session.remote.kombu.is_active:
-        notice(f"no queues are declared; {NAMESPACE_HINT}")
-    return [_queue_row(queue) for queue in queues if isinstance(queue, RemoteQueue)]
+        session.notice(f"no queues are declared; {NAMESPACE_HINT}")
+    return [_queue_row(session, queue) for queue in queues if isinstance(queue, RemoteQueue)]
 
 
-def _queue_row(queue: RemoteQueue) -> Row:
+def _queue_row(session: Session, queue: RemoteQueue) -> Row:
     declaration = queue.declaration
     low = high = None
     try:
         low, high = ready_range(queue)
     except errors.ChannelException as error:
-        notice(f"cannot count the messages of queue {queue.name!r}: {error.__cause__}")
+        session.notice(f"cannot count the messages of queue {queue.name!r}: {error.__cause__}")
     return {
         "name": queue.name,
         "vhost": "/",

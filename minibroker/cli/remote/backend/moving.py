@@ -31,8 +31,7 @@ from ....model.declare import check_name
 from ....model.message import ExtendedMessage, Message, build_message
 from ....model.origin import possible_origins
 from ..api import RequestRejected
-from ..text import requeue_plan
-from .session import Session, notice
+from .session import Session
 
 
 def move(session: Session, source: str, body: Row) -> Row:
@@ -85,7 +84,7 @@ def requeue(session: Session, source: str, body: Row, dry_run: bool = False) -> 
     def announce(batch: Counter[str]) -> None:
         if not dry_run and batch.keys() - named:
             named.update(batch)
-            print(requeue_plan(sorted(batch.items())), file=sys.stderr)
+            session.report_requeue_plan(sorted(batch.items()))
 
     transfer = Transfer(session, target, announce, dry_run)
     return requeue_row(transfer.run(source, body.get("limit", sys.maxsize)))
@@ -104,7 +103,7 @@ class Transfer:
         announce: Callable[[Counter[str]], None] = lambda _: None,
         dry_run: bool = False,
     ) -> None:
-        self._session = session
+        self._session, self._notice = session, session.notice
         self._target = target
         self._announce = announce
         self._dry_run = dry_run
@@ -125,16 +124,20 @@ class Transfer:
                     self._move_batch(scan, batch)
             except BaseException:
                 if not self._dry_run:
-                    notice(
+                    self._notice(
                         f"stopped after {self._moved} messages; the next ones may be in both queues"
                     )
                 raise
             if self._moved < limit:
                 self._report_remaining(scan, interrupted.is_set())
             if scan.held:
-                notice(f"{scan.held} fetched but left in {source!r}, which counts as a delivery")
+                self._notice(
+                    f"{scan.held} fetched but left in {source!r}, which counts as a delivery"
+                )
         if self._overdue:
-            notice(f"{self._overdue} dead-lettered or dropped: expired, or over the delivery limit")
+            self._notice(
+                f"{self._overdue} dead-lettered or dropped: expired, or over the delivery limit"
+            )
         return Moved(self._moved, dict(self._left), dict(self._received))
 
     def _move_batch(self, scan: Scan, batch: list[RemoteEntry]) -> None:
@@ -186,7 +189,7 @@ class Transfer:
             reason = f"not reached behind the {scan.held} messages that stay; move those first"
             self._left[reason] = remaining
         elif remaining:
-            notice(
+            self._notice(
                 f"the backend still counts {remaining} more in {scan.queue.name!r}: the messages "
                 "are new or leased by a consumer, or the count lags"
             )

@@ -12,7 +12,7 @@ from ....management.routes.messages import peeked_row
 from ....management.to_json import Row
 from ....model.contents import PeekedMessage
 from ....model.origin import origin_of
-from .session import Session, notice
+from .session import Session
 
 
 def peek(session: Session, name: str, body: Row) -> Row:
@@ -26,24 +26,24 @@ def peek(session: Session, name: str, body: Row) -> Row:
             batch := scan.next_batch(BATCH_SIZE if criteria else count - len(found))
         ):
             found += [entry for entry in batch if criteria.matches(entry.lease.message)]
-        _print_notices(scan, len(found) - count)
+        _report(session, scan, len(found) - count)
     shown, vhost = RowFormat.from_fields(JsonObject(body)), session.vhost
     rows = [peeked_row(_peeked(each), shown, vhost) | {"number": None} for each in found[:count]]
     page: Row = {"messages": rows, "next": None, "scanned": scan.scanned}
     return page | {"undated": 0} if criteria.query else page
 
 
-def _print_notices(scan: Scan, surplus: int) -> None:
+def _report(session: Session, scan: Scan, surplus: int) -> None:
     if scan.scanned:
         limit = scan.queue.settings.delivery_limit
         toward = "" if limit is None else f", toward the queue's delivery limit of {limit}"
-        notice(
+        session.notice(
             f"on a backend, a peek counts as a delivery{toward}: {scan.scanned} fetched, requeued "
             "and now marked as redelivered"
         )
     if remaining := scan.remaining() + max(surplus, 0):
         advice = "raise --count" if surplus >= 0 else "they cannot be leased together with these"
-        notice(f"about {remaining} more messages follow; {advice}")
+        session.notice(f"about {remaining} more messages follow; {advice}")
 
 
 def _peeked(entry: RemoteEntry) -> PeekedMessage:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from minibroker_client import exceptions
 from minibroker_client.backends.core.queue import RemoteQueue
@@ -19,33 +19,35 @@ from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Listener
 
 from ....common.advice import list_choices
-from ....common.safe_text import safe_message
 from ....common.urls import split_urls
 from ....model.message import Message
 from ....model.queues import BaseQueue
 from ....wire.amqp.spec import QueueDeclare
 from ....wire.properties import Properties
 from ..api import RequestRejected, is_backend_url
-from ..objects import json_pairs, string_pairs
 
 NAMESPACE_HINT = "if the application sets `prefix` or `envelope`, pass the same with --option"
 
 
-def notice(text: object) -> None:
-    """Print a remark on standard error, so that standard output is the same as for a broker."""
-    print(f"minibroker: {safe_message(text)}", file=sys.stderr)
+class Reports(NamedTuple):
+    """The callbacks for information that the HTTP API's responses have no field for."""
+
+    notice: Callable[[object], None]
+    requeue_plan: Callable[[list[tuple[str, int]]], None]
+    """Receives the number of messages for each queue, before they are requeued."""
 
 
 class Session:
     """A connection to the first of a backend's URLs that responds."""
 
-    def __init__(self, url: str, option_pairs: list[str] | None) -> None:
+    def __init__(self, url: str, options: Mapping[str, str], reports: Reports) -> None:
+        self.notice, self.report_requeue_plan = reports
         urls = split_urls(url)
         if not all(map(is_backend_url, urls)):
             raise ValueError("a list of URLs cannot mix backends and brokers")
         schemes = [Parameters().with_url(each).transport for each in urls]
-        self.options = _parse_options(option_pairs, schemes)
-        self.connection = _connect(urls, self.options)
+        self.options = _parse_options(options, schemes)
+        self.connection = _connect(urls, self.options, self.notice)
         self.remote = self.connection.remote
         self.vhost = self.remote.vhost
         self.has_declarations = not self.remote.topology.is_local
@@ -64,7 +66,9 @@ class Session:
         if found is not None and name not in queues:  # a Kombu program's, or a predefined one
             self.vhost.register_queue(found)
         if name and found is None and not self.has_declarations:
-            notice(f"no declarations are stored: assuming that {name!r} exists, without arguments")
+            self.notice(
+                f"no declarations are stored: assuming that {name!r} exists, without arguments"
+            )
             self._declare(name, passive=False)
             found = queues.get(name)
         return found if isinstance(found, RemoteQueue) else None
@@ -95,7 +99,9 @@ class Session:
             channel.call(QueueDeclare(name, passive=passive, durable=True))
 
 
-def _connect(urls: Sequence[str], given: dict[str, Any]) -> RemoteTransportConnection:
+def _connect(
+    urls: Sequence[str], given: dict[str, Any], notice: Callable[[object], None]
+) -> RemoteTransportConnection:
     places = [Parameters(None).with_options(given).with_url(url) for url in urls]
     options = resolve_options(given, places)
     for name in sorted(table.COMMON_OPTIONS.intersection(options) - {"connect_timeout"}):
@@ -113,20 +119,22 @@ def _connect(urls: Sequence[str], given: dict[str, Any]) -> RemoteTransportConne
     return connect_to(places[-1])
 
 
-def _parse_options(pairs: list[str] | None, schemes: Sequence[str]) -> dict[str, Any]:
-    """Parse `NAME=VALUE` items. Only dicts and lists are JSON, because a prefix may be a number."""
+def _parse_options(given: Mapping[str, str], schemes: Sequence[str]) -> dict[str, Any]:
+    """Parse the values. Only dicts and lists are JSON, because a prefix may be a number."""
     families = table.families_of(*schemes)
     known = {each.name: each.kind for each in table.OPTIONS if each.is_for_any(families)}
-    options: dict[str, Any] = string_pairs(pairs)
-    for name, value in json_pairs(pairs).items():
+    options: dict[str, Any] = dict(given)
+    for name, text in given.items():
         # The client would only warn, and `purge` would then empty another application's queue.
         if name not in known:
             own = [each for each in known if each not in table.COMMON_OPTIONS]
             raise ValueError(
                 f"{schemes[0]}:// has no transport option {name!r}{list_choices(name, own)}"
             )
-        if isinstance(value, dict | list):
-            options[name] = value
-        elif known[name] == "object":
+        with suppress(ValueError):
+            if isinstance(value := json.loads(text), dict | list):
+                options[name] = value
+                continue
+        if known[name] == "object":
             raise ValueError(f"the transport option {name!r} requires a JSON object or list")
     return options
