@@ -29,9 +29,9 @@ SMOKE_TESTS := $(PLATFORM_TESTS) tests/testing/test_other_protocols.py tests/doc
 WINDOWS_PYTEST := $(PY) .ci/windows_test.py --hypothesis-profile=brief
 # The integration tests that also run under Wine.
 WINDOWS_INTEGRATION := tests/platforms tests/storage tests/scenarios tests/shared tests/testing \
-	tests/processes tests/snapshots \
-	--ignore=tests/testing/differential $(patsubst %,tests/cli/test_%.py,listeners logging memory \
-	log_check_and_repair parent_process ready_file serve serve_test_mode signals startup storage_failure)
+	tests/processes tests/snapshots tests/cli/test_log_check_and_repair.py \
+	--ignore=tests/testing/differential $(patsubst %,tests/node/test_%.py,listeners logging memory \
+	parent_process ready_file serve serve_test_mode startup storage_failure)
 
 # Many containers set this. Every process that a test starts would then recompile the broker.
 unexport PYTHONDONTWRITEBYTECODE

@@ -14,9 +14,9 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
-from .cli.container import BITNAMI_CONFIGS, CONFIG
-from .cli.rabbitmq_tools.launchers import tool_command
-from .cli.server_process import ServerProcess
+from .container.description import BITNAMI_CONFIGS, CONFIG
+from .container.rabbitmq_tools.launchers import tool_command
+from .container.server_process import ServerProcess
 from .management.hosted_app import ensure_installed
 from .model.profile import DEFAULT, profile_for_version
 from .server.protocols import AMQP, MANAGEMENT, METRICS, MQTT, STANDARD_PORTS

@@ -28,7 +28,7 @@ import minibroker
 import minibroker_client as client
 from minibroker import Broker, ManualClock, Message, Properties, management, recording
 from minibroker.cli import Parser, make_parser
-from minibroker.cli.rabbitmq_tools.commands import COMMANDS
+from minibroker.container.rabbitmq_tools.commands import COMMANDS
 from minibroker.kombu import serializer
 from minibroker.management.dispatch import RESOURCES
 from minibroker.server import HttpAuth, Server

@@ -13,7 +13,7 @@ from pathlib import Path
 import pika
 import pytest
 
-from minibroker.cli.remote.api import Api
+from minibroker.admin.api import Api
 from minibroker.testcontainers import RabbitMqContainer, _profile_for
 
 from .support.installed import require_external

@@ -13,11 +13,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from minibroker.cli.option_table import LISTEN, OPTIONS, USER, Option
-from minibroker.cli.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS, Argument
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
+from minibroker.node.option_table import LISTEN, OPTIONS, USER, Option
+from minibroker.node.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.server.settings import NO_TIMEOUT
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.entry_points import ASYNCIO, BRIDGE, WORKER
@@ -217,7 +217,7 @@ def settings() -> str:
     )
     return "".join(
         [
-            _head("Settings", "`minibroker/cli/option_table.py` and the `BridgeLink` class"),
+            _head("Settings", "`minibroker/node/option_table.py` and the `BridgeLink` class"),
             SERVE,
             _table("Option|Description|Default", map(_option, OPTIONS)),
             TABLES.format(listen=_names(LISTEN), users=_names(USER)),

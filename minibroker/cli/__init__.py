@@ -16,9 +16,9 @@ from typing import Any, NoReturn
 
 from ..common.advice import did_you_mean, list_choices
 from ..common.safe_text import safe_message
+from ..common.terminal import escaping_output
 from ..version import __version__
 from . import remote
-from .terminal import escaping_output
 
 __all__ = ["Parser", "main", "make_parser"]
 

@@ -16,8 +16,8 @@ from minibroker_client.bridge.declaring import with_directory_defaults
 from minibroker_client.bridge.link import link_from_table
 
 from ..common.stop_flag import StopFlag
-from . import logging_setup
-from .processes import stopped_by_signals
+from ..node import logging_setup
+from ..processes.signals import stopped_by_signals
 
 REFRESH_INTERVAL = 1.0
 """Seconds between updates of the terminal's status line."""

@@ -1,4 +1,4 @@
-"""`minibroker definitions export` and `import`, and the loader for `serve --definitions`.
+"""`minibroker definitions export` and `import`.
 
 A running broker (MiniBroker or RabbitMQ) is accessed through its HTTP API, a stopped one through
 its data directory (`--data`).
@@ -8,31 +8,14 @@ from __future__ import annotations
 
 import argparse
 import json
-import logging
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ..broker.broker import Broker
-from ..common.file_urls import directory_of
-from ..common.userfiles import expand_home, read_limited, write_private
-from ..errors import MiniBrokerError
-from ..management.definitions import (
-    Changes,
-    DefinitionsError,
-    export_definitions,
-    import_definitions,
-    read_definitions,
-)
-from ..management.definitions.reading import MAX_FILE_SIZE
-from ..shared import stop_if_idle
-from ..storage.inspection.scratch_copy import ScratchCopy
-from ..storage.segments.segment import has_older_format
-from .option_table import OptionError
-from .remote.api import (
+from ..admin.api import (
     DEFAULT_URL,
     URL_HELP,
     URL_VARIABLE,
@@ -41,58 +24,26 @@ from .remote.api import (
     RequestRejected,
     Unreachable,
 )
+from ..broker.broker import Broker
+from ..common.file_urls import directory_of
+from ..common.userfiles import expand_home, write_private
+from ..errors import MiniBrokerError
+from ..management.definitions import (
+    Changes,
+    DefinitionsError,
+    export_definitions,
+    import_definitions,
+)
+from ..node.definitions import read_file
+from ..node.option_table import OptionError
+from ..shared import stop_if_idle
+from ..storage.inspection.scratch_copy import ScratchCopy
+from ..storage.segments.segment import has_older_format
 from .remote.text import print_json
 
 EPILOG = f"""The broker's address is taken from --url, then from the {URL_VARIABLE} environment
 variable, and defaults to {DEFAULT_URL}. Exit status: 0 on success, 1 if the definitions were
 rejected, 2 for a usage error or an unreachable broker."""
-logger = logging.getLogger("minibroker.serve")
-
-
-def import_files(broker: Broker, path: str) -> tuple[set[str], set[str]]:
-    """Import a definitions file, or every `*.json` file of a directory in name order, for `serve`.
-
-    The caller logs the inactive settings, together with those in the data directory.
-
-    Returns:
-        The names of the users and the names of the virtual hosts that the files define.
-
-    Raises:
-        OptionError: A file cannot be read or imported.
-    """
-    location = Path(path)
-    users: set[str] = set()
-    vhosts: set[str] = set()
-    for file in sorted(location.glob("*.json")) if location.is_dir() else [location]:
-        definitions = _read(str(file))
-        try:
-            changes = import_definitions(broker, definitions, log_inactive=False)
-        except DefinitionsError as error:
-            raise OptionError(f"{file}: {error}") from None
-        if definitions.get("original_vhost_name") is None:  # otherwise neither is imported
-            users |= {user["name"] for user in definitions.get("users") or ()}
-            vhosts |= {vhost["name"] for vhost in definitions.get("vhosts") or ()}
-        logger.info("imported definitions from %s: %s", file, changes)
-        for text in changes.left_out:
-            logger.warning("%s: %s", file, text)
-    if not broker.users.by_name and broker.users.implicit_guest:
-        logger.info("the definitions contain no users, so guest can log in with the password guest")
-    return users, vhosts
-
-
-def _read(path: str) -> dict[str, Any]:
-    """Read a definitions file; `-` is standard input. Raises `OptionError`."""
-    try:
-        with (
-            nullcontext(sys.stdin.buffer)
-            if path == "-"
-            else Path(expand_home(path)).open("rb") as file
-        ):
-            return read_definitions(read_limited(file, MAX_FILE_SIZE))
-    except OSError as error:
-        raise OptionError(f"{path} cannot be read: {error.strerror or error}") from None
-    except ValueError as error:
-        raise OptionError(f"{path}: {error}") from None
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -160,7 +111,7 @@ def _export(options: argparse.Namespace) -> None:
 
 
 def _import(options: argparse.Namespace) -> None:
-    definitions = _read(options.file)
+    definitions = read_file(options.file)
     if options.data is None:
         changes = _send(options, definitions)
     else:

@@ -8,9 +8,9 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
+from ..admin.api import DEFAULT_URL, URL_HELP, Api, Unreachable
 from ..management.hosted_app import HostedApp, ensure_installed
-from .processes import stopped_by_signals
-from .remote.api import DEFAULT_URL, URL_HELP, Api, Unreachable
+from ..processes.signals import stopped_by_signals
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

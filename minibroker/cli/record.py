@@ -17,9 +17,9 @@ from datetime import UTC, datetime
 
 from ..common.descriptors import raise_open_file_limit
 from ..common.userfiles import expand_home
+from ..node import logging_setup
+from ..processes.signals import on_signal
 from ..recording import Event, Header, ProxySettings, RecordingProxy, TraceWriter
-from . import logging_setup
-from .processes import on_signal
 
 DEFAULT_LISTEN = "127.0.0.1:0"
 """The default address: any free port on loopback."""

@@ -15,13 +15,13 @@ from dataclasses import dataclass, field
 
 from minibroker_client.exceptions import MiniBrokerClientError
 
+from ..admin.replay_target import Counts, DeclarationFailed, Targets, is_built_in
 from ..common.safe_text import printable, safe_message
 from ..common.userfiles import expand_home
+from ..processes.signals import stopped_by_signals
 from ..recording import Event, Selection, Topology, Trace, paced, publishes, read_trace
 from ..recording.events import ExchangeDeclared, NotRecorded, Published, QueueDeclared
 from . import count
-from .processes import stopped_by_signals
-from .replay_target import Counts, DeclarationFailed, Targets, is_built_in
 
 EXIT_OK, EXIT_FAILED, EXIT_ERROR = 0, 1, 2
 _DESCRIPTION = (

@@ -15,7 +15,11 @@ from types import ModuleType
 MOVED = {
     "minibroker.broker.contents": "minibroker.core.contents",
     "minibroker.broker.local": "minibroker.core.local",
+    # Installed launchers import this module.
+    "minibroker.cli.rabbitmq_tools.main": "minibroker.container.rabbitmq_tools.main",
     "minibroker.store.filesystem": "minibroker.storage.segments.filesystem",
+    "minibroker.testing.snapshots.Snapshot": "minibroker.snapshots.images:Snapshot",
+    "minibroker.testing.snapshots.images": "minibroker.snapshots.images",  # named in pickles
     "minibroker_client.aio.workers.RpcClient": "minibroker_client.workers.rpc.client:RpcClient",
     "minibroker_client.aio.workers.Worker": "minibroker_client.workers.worker:Worker",
     "minibroker_client.aio.workers.rpc": "minibroker_client.workers.rpc.client",

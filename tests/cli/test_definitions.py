@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, ManualClock
+from minibroker.admin.api import Api
 from minibroker.cli import main
-from minibroker.cli.definitions import import_files
-from minibroker.cli.option_table import OptionError
-from minibroker.cli.options import collect
-from minibroker.cli.remote.api import Api
-from minibroker.cli.startup import prepare
 from minibroker.management import serve
+from minibroker.node.definitions import import_files
+from minibroker.node.option_table import OptionError
+from minibroker.node.options import collect
+from minibroker.node.startup import prepare
 from minibroker.wire.amqp import spec
 
 from ..support.raw_client import RawClient
@@ -134,7 +134,7 @@ def test_the_default_queue_type_applies_to_virtual_hosts_without_their_own(
 
 
 def test_an_oversized_file_is_rejected(broker, tmp_path, monkeypatch):
-    monkeypatch.setattr("minibroker.cli.definitions.MAX_FILE_SIZE", 1 << 20)
+    monkeypatch.setattr("minibroker.node.definitions.MAX_FILE_SIZE", 1 << 20)
     (tmp_path / "large.json").write_text(QUEUES + " " * (1 << 20))
     with pytest.raises(OptionError, match="large.json: the file is larger than the limit of 1 MiB"):
         import_files(broker, str(tmp_path / "large.json"))

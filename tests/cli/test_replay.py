@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from minibroker import Broker
+from minibroker.admin.replay_target import Counts, Targets
 from minibroker.cli import main
 from minibroker.cli.replay import TraceSummary, replay
-from minibroker.cli.replay_target import Counts, Targets
 from minibroker.recording import Selection
 from minibroker.recording.events import NotRecorded
 from minibroker.wire.amqp import encode_properties

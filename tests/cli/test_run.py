@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from minibroker.cli import main
-from minibroker.cli.server_process import ServerProcess
+from minibroker.container.server_process import ServerProcess
 
 from ..support.installed import require_module
 from ..support.platforms import WINDOWS

@@ -14,8 +14,8 @@ import pytest
 
 from minibroker import Broker
 from minibroker.cli import main, make_parser
-from minibroker.cli.options import collect
 from minibroker.management import serve_metrics
+from minibroker.node.options import collect
 
 from .test_python_blocks import ROOT, pages
 

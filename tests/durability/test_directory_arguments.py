@@ -6,9 +6,9 @@ import pytest
 
 from minibroker import Broker
 from minibroker.cli import main
-from minibroker.cli.option_table import OPTIONS
 from minibroker.common.advice import UsageWarning
 from minibroker.common.file_urls import data_directory, directory_of
+from minibroker.node.option_table import OPTIONS
 
 from ..support.platforms import requires
 from .directories import prepare, stored

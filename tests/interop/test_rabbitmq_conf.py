@@ -12,7 +12,7 @@ import pika
 import pytest
 import trustme
 
-from minibroker.cli.options import OptionError, collect
+from minibroker.node.options import OptionError, collect
 
 from ..support.installed import not_installed
 from ..support.paho_loop import stop_loop

@@ -20,7 +20,7 @@ import pika
 import pytest
 from pika.exceptions import AMQPError
 
-from ..cli.rabbitmq_tools.conftest import TOOLS, Tools
+from ..container.rabbitmq_tools.conftest import TOOLS, Tools
 from ..support.hanging import disable_watchdog
 from ..support.servers.rabbitmq import FAST_CTL_ENVIRONMENT, RabbitMQServer, rabbitmq_command
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.cli.rabbitmq_conf import files, translate
+from minibroker.node.rabbitmq_conf import files, translate
 
 from .api_client import ApiClient
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from minibroker.cli.rabbitmq_tools.nodes import NodeDirectory
+from minibroker.container.rabbitmq_tools.nodes import NodeDirectory
 from minibroker.management import app
 
 from .api_client import ApiClient

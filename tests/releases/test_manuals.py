@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from minibroker.cli import make_parser
-from minibroker.cli.options import collect
+from minibroker.node.options import collect
 from minibroker.storage.segments.segment import VERSION
 
 from ..docs.test_commands import TOML, commands

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.cli.option_table import OPTIONS
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
+from minibroker.node.option_table import OPTIONS
 from references import pages, problems
 
 if TYPE_CHECKING:

@@ -1,11 +1,5 @@
-"""Stand-ins for `rabbitmqctl`, `rabbitmq-diagnostics`, `rabbitmq-plugins` and `rabbitmq-server`.
+"""The documented command and function that install the stand-ins for RabbitMQ's tools."""
 
-`install` writes a launcher for each tool and for `rabbitmqadmin`, which calls `main`. The tools
-reach a broker that was started with `--ctl-dir`. See docs/server/rabbitmq-tools.md.
-"""
-
-from __future__ import annotations
-
-from .launchers import install
+from ...container.rabbitmq_tools.launchers import install
 
 __all__ = ["install"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from .launchers import TOOLS, install
+from ...container.rabbitmq_tools.launchers import TOOLS, install
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(

@@ -1,9 +1,7 @@
 """Commands that manage a running MiniBroker or RabbitMQ, or a data directory, through the HTTP API.
 
-`arguments` defines the command-line arguments and `api` is the HTTP client, which reaches a data
-directory through `directory`. `lists`, `objects`, `messages`, `jobs` and `tail` implement the
-commands, and `text` formats their output. `backend` stands in for the API on Redis, SQS and the
-other backends.
+`arguments` defines the command-line arguments. `lists`, `objects`, `messages`, `jobs` and `tail`
+send the requests through `minibroker.admin`, and `text` formats the responses.
 """
 
 from __future__ import annotations

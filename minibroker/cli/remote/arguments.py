@@ -9,10 +9,7 @@ from datetime import datetime
 from functools import partial
 from typing import TypeAlias
 
-from ...common.job_requests import STATES
-from ...common.safe_text import safe_message
-from .. import count
-from .api import (
+from ...admin.api import (
     BACKEND_COMMANDS,
     DEFAULT_URL,
     URL_HELP,
@@ -24,6 +21,9 @@ from .api import (
     chosen_url,
     is_backend_url,
 )
+from ...common.job_requests import STATES
+from ...common.safe_text import safe_message
+from .. import count
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_change, run_delayed, run_jobs
 from .lists import LISTS, run_list, run_status
@@ -128,8 +128,8 @@ def _api_for(run: Run, options: Namespace) -> Api:
 
 
 def _backend_api(url: str, options: Namespace) -> Api:
-    from .backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
-    from .backend.session import Reports  # noqa: PLC0415 -- as above
+    from ...admin.backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
+    from ...admin.backend.session import Reports  # noqa: PLC0415 -- as above
 
     for flag, reason in _unsupported_flags(options):
         raise ValueError(f"{flag} is not supported on a backend: {reason}")

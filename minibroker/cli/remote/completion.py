@@ -10,8 +10,8 @@ import shlex
 from collections.abc import Sequence
 from typing import Any
 
+from ...admin.api import Api, RequestRejected, Unreachable
 from .. import Parser, make_parser
-from .api import Api, RequestRejected, Unreachable
 
 TIMEOUT = 2.0
 """Seconds to wait for the broker to list its names."""

@@ -6,9 +6,9 @@ from argparse import Namespace
 from datetime import timedelta
 from typing import Any
 
+from ...admin.api import Api, NotFound, RequestRejected
 from ...common.safe_text import printable
 from ...common.unix_time import EPOCH
-from .api import Api, NotFound, RequestRejected
 from .text import print_json, table, terminal_width, truncate
 
 PAGE_SIZE = 1000

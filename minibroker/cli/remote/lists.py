@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-from .api import Api, NotFound
+from ...admin.api import Api, NotFound
 from .text import as_text, print_json, print_warnings, table, terminal_width
 
 Column: TypeAlias = str | Callable[[Any], Any]

@@ -7,7 +7,7 @@ import stat
 from collections.abc import Callable
 from typing import BinaryIO
 
-from .api import RequestRejected
+from ...admin.api import RequestRejected
 
 CHUNK_SIZE = 1 << 20
 

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from ...admin import rabbitmq
+from ...admin.api import Api, NotFound, RequestRejected
 from ...common.advice import list_choices
 from ...common.safe_text import printable
 from ...wire.properties import FIELDS
-from . import rabbitmq
-from .api import Api, NotFound, RequestRejected
 from .jobs import purge_waiting_jobs
 from .message_body import read_body
 from .objects import json_pairs, string_pairs

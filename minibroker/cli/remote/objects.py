@@ -10,9 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ...admin.api import VHOST_SCOPED, Api, NotFound, RequestRejected
 from ...common.advice import list_choices
 from ...common.safe_text import printable
-from .api import VHOST_SCOPED, Api, NotFound, RequestRejected
 from .text import print_warnings
 
 

@@ -10,9 +10,9 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Any
 
+from ...admin.api import Api, NotFound, RequestRejected, Unreachable
 from ...common.safe_text import printable, safe_message
 from ...common.unix_time import utc_datetime
-from .api import Api, NotFound, RequestRejected, Unreachable
 from .messages import NO_ARGUMENTS
 from .text import terminal_width, truncate
 

@@ -9,18 +9,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from ...container.rabbitmq_tools.launchers import TOOLS, tool_command
+from ...container.server_process import ServerProcess, StartupError
+from ...container.setup.run_broker import report
+from ...container.setup.sequence import running_broker
+from ...node.option_table import OptionError
+from ...node.process import CANNOT_START
+from ...processes.foreground import SIGNAL_STATUS, CannotRun, run_command
 from ...processes.readiness import NotReady
-from .. import serve
-from ..option_table import OptionError
-from ..processes import SIGHUP
-from ..rabbitmq_tools.launchers import TOOLS, tool_command
-from ..serve import CANNOT_START
-from ..server_process import ServerProcess, StartupError
-from ..setup import setup_options
-from ..setup.run_broker import report
-from ..setup.sequence import running_broker
+from ...processes.signals import SIGHUP
+from .. import serve, setup_options
 from . import applications
-from .command import SIGNAL_STATUS, CannotRun, run_command
 
 EXPLORE_OPTIONS = ("supervised", "reset", "explore_option", "baseline")
 """The options that require `--explore`."""

@@ -9,15 +9,15 @@ from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 from ...common.safe_text import safe_message
+from ...container.rabbitmq_tools.client import NodeClient
+from ...container.rabbitmq_tools.errors import Failure
+from ...container.rabbitmq_tools.nodes import NodeDirectory
+from ...container.setup.run_broker import report
+from ...node.listener_options import MAX_PORT
+from ...node.option_table import OptionError
 from ...processes.addresses import Subscriptions
 from ...processes.group import Command, ProcessGroup, describe_exit
 from ...processes.readiness import Readiness
-from ..listener_options import MAX_PORT
-from ..option_table import OptionError
-from ..rabbitmq_tools.client import NodeClient
-from ..rabbitmq_tools.errors import Failure
-from ..rabbitmq_tools.nodes import NodeDirectory
-from ..setup.run_broker import report
 
 SHOWN_LINES = 200
 

@@ -13,6 +13,11 @@ from typing import Any
 
 from ...common.real_time import monotonic
 from ...common.safe_text import safe_message
+from ...container.reruns import CommandRunner
+from ...container.server_thread import ServerThread
+from ...container.setup.option_values import concealed
+from ...container.setup.run_broker import report, serve_options
+from ...node.option_table import OPTIONS, OptionError
 from ...testing.explore.baseline import Baseline, open_baseline
 from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
 from ...testing.explore.findings import COMMAND
@@ -22,14 +27,8 @@ from ...testing.explore.result import Exploration
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
 from ...testing.formatting import pluralize
-from .. import make_parser
-from ..option_table import OPTIONS, OptionError
-from ..setup import setup_options
-from ..setup.option_values import concealed
-from ..setup.run_broker import report, serve_options
+from .. import make_parser, setup_options
 from .applications import show_output
-from .reruns import CommandRunner
-from .server_thread import ServerThread
 
 UPDATE_BASELINE = "--update-baseline"
 NO_TRAFFIC = "no --app published or received a message during the test"

@@ -1,12 +1,18 @@
-"""`/cli/rabbitmqadmin`: the source of `cli/rabbitmqadmin` as one script. It requires no login."""
+"""`/cli/rabbitmqadmin`: the source of `rabbitmqadmin` as one script. It requires no login."""
 
 from __future__ import annotations
 
 from functools import cache
 from importlib.resources import files
 
-PACKAGE = "cli/rabbitmqadmin"
-DEPENDENCIES = ("cli/remote/http_api.py", "cli/terminal.py", "common/userfiles.py", "version.py")
+PACKAGE = "container/rabbitmqadmin"
+DEPENDENCIES = (
+    "admin/http_api.py",
+    "common/terminal.py",
+    "common/userfiles.py",
+    "node/container_view.py",
+    "version.py",
+)
 INDEX = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><title>rabbitmqadmin</title>
 <meta name="viewport" content="width=device-width, initial-scale=1">
@@ -57,7 +63,7 @@ class Importer:
 if __name__ == "__main__":
     sys.meta_path.insert(0, Importer())
     sys.stdout = open(1, "w", encoding="utf-8", errors="backslashreplace", closefd=False)
-    from bundled.cli.rabbitmqadmin.main import main
+    from bundled.container.rabbitmqadmin.main import main
 
     sys.exit(main(sys.argv[1:]))
 '''

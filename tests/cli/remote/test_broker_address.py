@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker
+from minibroker.admin.api import Api
 from minibroker.cli import main
-from minibroker.cli.remote.api import Api
 
 if TYPE_CHECKING:
     from .conftest import Command

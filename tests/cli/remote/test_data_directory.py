@@ -17,8 +17,8 @@ from minibroker.shared import connecting
 from minibroker_client import Connection
 from minibroker_client.bridge import BridgeLink
 
+from ...node.failed_start import startup_error
 from ...support.servers.serve import ServeProcess, environment
-from ..failed_start import startup_error
 from .conftest import Command
 
 

@@ -7,9 +7,9 @@ from subprocess import PIPE
 import pytest
 
 from minibroker import Broker, shared
+from minibroker.admin.api import Api, Unreachable
+from minibroker.admin.directory import only_reads
 from minibroker.cli.remote import COMMANDS
-from minibroker.cli.remote.api import Api, Unreachable
-from minibroker.cli.remote.directory import only_reads
 from minibroker.cli.remote.lists import LISTS
 from minibroker.shared import connecting
 from minibroker.storage.inspection import scratch_copy

@@ -11,9 +11,9 @@ import pytest
 
 import minibroker
 from minibroker import Properties
+from minibroker.admin import rabbitmq
+from minibroker.admin.api import Api
 from minibroker.cli import main
-from minibroker.cli.remote import rabbitmq
-from minibroker.cli.remote.api import Api
 
 from ...support.platforms import requires
 

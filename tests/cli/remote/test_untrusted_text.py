@@ -6,8 +6,9 @@ import sys
 
 import pytest
 
-from minibroker.cli import logging_setup, main
-from minibroker.cli.terminal import escaping_output
+from minibroker.cli import main
+from minibroker.common.terminal import escaping_output
+from minibroker.node import logging_setup
 
 ESCAPES = "\x1b[2J\x1b]0;title\x07\x9b0m\u202e"
 

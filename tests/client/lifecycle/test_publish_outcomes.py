@@ -3,12 +3,12 @@
 import pytest
 
 from minibroker import Broker
-from minibroker.cli.replay_target import Targets
+from minibroker.admin.replay_target import Targets
 from minibroker.wire.properties import Properties
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ...cli.test_replayed_messages import topology
+from ...admin.test_replayed_messages import topology
 from ...cli.traces import exchange as declared_exchange
 from ...cli.traces import published
 from ...support.servers.shared import shared_server

@@ -6,10 +6,10 @@ from functools import cache, partial
 from pathlib import Path
 
 from minibroker import Broker, ManualClock
-from minibroker.cli.option_table import OptionError
-from minibroker.cli.options import collect
-from minibroker.cli.rabbitmq_conf.terms import parse_file
 from minibroker.errors import CommandInvalid
+from minibroker.node.option_table import OptionError
+from minibroker.node.options import collect
+from minibroker.node.rabbitmq_conf.terms import parse_file
 from minibroker.server.login import Authenticator
 from minibroker.server.sasl import LoginRefused, Peer
 from minibroker.server.settings import ServerSettings

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
-from ...cli.rabbitmq_tools.conftest import run_admin
+from ...container.rabbitmq_tools.conftest import run_admin
 from ...support.installed import require_command
 from .conftest import wait_for_api
 

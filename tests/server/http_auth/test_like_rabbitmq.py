@@ -11,7 +11,7 @@ import pika
 import pytest
 
 from minibroker import Broker
-from minibroker.cli.options import collect
+from minibroker.node.options import collect
 from minibroker.wire import mqtt
 
 from ...management.api_client import ApiClient

@@ -112,7 +112,7 @@ def test_an_invalid_chain_is_rejected(chain):
 @pytest.mark.full
 def test_a_broker_without_the_backend_does_not_import_it():
     program = (
-        "import sys, minibroker.cli.options, minibroker.server.hosting\n"
+        "import sys, minibroker.node.options, minibroker.server.hosting\n"
         "assert 'minibroker.server.http_auth' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -1,0 +1,162 @@
+"""A client for the HTTP API of a running MiniBroker or RabbitMQ, or of a data directory.
+
+The commands work without any extras installed.
+"""
+
+from __future__ import annotations
+
+import os
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+
+from minibroker_client.settings.options import REMOTE, family_of
+
+from ..common.file_urls import from_kombu_url
+from ..common.urls import is_url, read_url
+from ..errors import LogCorrupt, LogError, LogLocked, describe_corruption
+from .directory import DataDirectory, only_reads
+from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
+
+__all__ = ["VHOST_SCOPED", "Api", "NotFound", "RequestRejected", "Unreachable"]
+
+URL_VARIABLE = "MINIBROKER_URL"
+"""The environment variable that holds the broker's URL."""
+VHOST_VARIABLE = "RABBITMQ_MANAGEMENT_VHOST"
+"""The default of `--vhost`, which `minibroker run` sets. `MINIBROKER_VHOST` configures `serve`."""
+DEFAULT_URL = "http://guest:guest@localhost:15672"
+URL_HELP = (
+    "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
+    " or minibroker+file:///dir"
+)
+RABBITMQ_MAX_BODY = 512 << 20
+"""The highest `max_message_size` that RabbitMQ accepts. Its API does not report the setting."""
+BACKEND_COMMANDS = ("queues", "peek", "publish", "purge", "move", "requeue")
+"""The commands that also accept the URL of a backend."""
+
+
+def chosen_url(url: str | None) -> str:
+    """Return the value of `--url`, or else the URL in the environment, or else the default."""
+    return from_kombu_url((os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url)
+
+
+def is_backend_url(url: str) -> bool:
+    """Return whether a URL is for Redis, SQS, MongoDB, Service Bus or NATS."""
+    scheme, found, _ = url.strip().lower().partition("://")
+    family = family_of(scheme.partition("+")[0])
+    return bool(found) and family in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
+
+
+PORTS = {"http": 15672, "https": 443}
+"""The default port for each scheme. A TLS proxy in front of the API normally listens on 443."""
+
+
+class Api(HttpApi):
+    """The HTTP API at a given URL, or at the URL in `MINIBROKER_URL`."""
+
+    _failures = (*HttpApi._failures, LogError)
+    is_backend = False
+    """Whether the URL is a backend's, which has no virtual hosts and counts reads as deliveries."""
+    missing_queue_text = (
+        "queue {name!r} does not exist in vhost {vhost!r}, so the message was dropped. "
+        "Create it with `minibroker declare queue`."
+    )
+    no_route_text = (
+        "exchange {exchange!r} in vhost {vhost!r} has no route to a queue for routing key "
+        "{name!r}, so the message was dropped. Check with `minibroker bindings`."
+    )
+
+    def __init__(self, url: str | None = None, *, initialize: bool = False) -> None:
+        """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid.
+
+        A `file:` URL must name a data directory or, with `initialize`, an empty directory.
+        """
+        url = chosen_url(url)
+        if is_backend_url(url):
+            raise ValueError(
+                "this command requires a broker or a data directory; the commands for a backend "
+                f"are {', '.join(BACKEND_COMMANDS)}"
+            )
+        if not url.strip():  # probably an unset variable in a script
+            raise ValueError("the URL is empty")
+        super().__init__()
+        self.directory: DataDirectory | None = None
+        if url.lstrip()[:5].lower() == "file:":
+            self.directory = DataDirectory(url, initialize)
+            self.address = self.directory.path
+        else:
+            self._use_server(url.strip() if is_url(url) else f"http://{url.strip()}")
+
+    def default_vhost(self) -> str:
+        """Return the virtual host of a command without `--vhost`.
+
+        The environment variables describe a server, so they apply to no other kind of URL.
+        """
+        if self.is_backend or self.directory is not None:
+            return "/"
+        return os.environ.get(VHOST_VARIABLE) or os.environ.get("RABBITMQ_DEFAULT_VHOST") or "/"
+
+    def ensure_vhost(self, vhost: str) -> None:
+        """Raise `NotFound` if a virtual host does not exist."""
+        if self.is_backend:
+            return
+        try:
+            # Unlike `/api/vhosts/NAME`, this requires no administrator.
+            self.get("exchanges", vhost, columns="name")
+        except NotFound:
+            raise NotFound(
+                f"there is no virtual host {vhost!r}; list them with `minibroker vhosts`, and "
+                "select one with --vhost"
+            ) from None
+        except RequestRejected:
+            return  # the user has no access, which the command's own request reports
+
+    def max_body_size(self, other_bytes: int) -> int:
+        """Return the size of the largest body that a request with `other_bytes` can publish."""
+        try:
+            limits = self.get("publish-limits")
+        except NotFound:
+            return RABBITMQ_MAX_BODY
+        size: int = limits["max_message_size"]
+        in_base64: int = (limits["max_request_size"] - other_bytes) // 4 * 3
+        return size if self.directory is not None else min(size, in_base64)
+
+    def _use_server(self, url: str) -> None:
+        parts = read_url(url)
+        if parts.scheme not in PORTS:
+            raise ValueError(
+                f"{parts.scheme}:// is not an HTTP API URL; use one such as {DEFAULT_URL}, or "
+                "file:///dir for a data directory"
+            )
+        password = parts.password or ("guest" if parts.user is None else "")
+        self._use_login(parts.user or "guest", password)
+        kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
+        host, port = parts.host or "localhost", parts.port or PORTS[parts.scheme]
+        self._use_address(kind, host, port, parts.path)
+
+    def _connect_for(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
+        if self.directory is None:
+            return super()._connect_for(method, path, timeout)
+        return self.directory.connect(timeout, only_reads(method, path))
+
+    def _describe_failure(self, error: Exception) -> str:
+        if isinstance(error, LogLocked):
+            return str(error)
+        if isinstance(error, LogCorrupt):
+            return f"cannot open {self.address}: {describe_corruption(error)}"
+        if isinstance(error, LogError):
+            return f"cannot open {self.address}: {error}"
+        if isinstance(error, HTTPException) and self.directory is not None:
+            return f"the broker process of {self.address} exited before it responded"
+        hint = self._installation_hint() if isinstance(error, ConnectionRefusedError) else ""
+        return super()._describe_failure(error) + hint
+
+    def _installation_hint(self) -> str:
+        """Return a hint if a local `minibroker serve` would be running without its HTTP API."""
+        # This import adds 0.1 s, so it is done only after an error.
+        from ..management.hosted_app import ensure_installed  # noqa: PLC0415 -- see above
+
+        try:
+            if self.address.rpartition(":")[0] in {"localhost", "127.0.0.1", "[::1]"}:
+                ensure_installed()
+        except ImportError as error:
+            return f"; in `minibroker serve`, {error}"
+        return ""

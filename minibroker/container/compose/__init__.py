@@ -1,0 +1,38 @@
+"""Translates the RabbitMQ service of a Compose file into options and a `Container`.
+
+`project` finds and merges the files, which `documents` parses, and `section` reads their values.
+`service` combines a service with its `images` and `dockerfile`, and `selection` finds the broker
+and its init containers. `translation` builds the result with `ports`, `volumes` and `report`.
+The package runs nothing and writes nothing.
+
+Source: the Compose specification; Docker's Dockerfile reference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+from ...common.extras import install_command
+from ...node.option_table import OptionError
+
+if TYPE_CHECKING:
+    from .translation import Translation
+
+
+def translate(given: Mapping[str, Any], environment: Mapping[str, str]) -> Translation:
+    """Read the files of `--compose`, given the command-line values of `serve` or `run`.
+
+    Raises:
+        OptionError: A file is invalid or cannot be read, the service is ambiguous, or a script
+            requires consent.
+    """
+    if find_spec("yaml") is None:
+        raise OptionError(f"--compose requires PyYAML: {install_command('yaml')}")
+    from .translation import translate_project  # noqa: PLC0415 -- slow to import
+
+    try:
+        return translate_project(given, environment)
+    except OSError as error:
+        raise OptionError(f"{error.filename} cannot be read: {error.strerror}") from None

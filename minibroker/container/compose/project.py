@@ -1,0 +1,142 @@
+"""Finds the files of a Compose project, and resolves `include` and `extends`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from functools import cache
+from pathlib import Path
+
+from ...common.userfiles import absolute_path
+from ...node.option_table import OptionError
+from .documents import read_documents
+from .section import Layer, Section, Source
+from .text_files import shown
+from .variables import read_env_file
+
+DEFAULT_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+OVERRIDE_NAMES = (
+    "compose.override.yml", "compose.override.yaml",
+    "docker-compose.override.yml", "docker-compose.override.yaml",
+)  # fmt: skip
+MAX_REFERENCES = 200
+"""Maximum number of a project's `include` entries, and of one service's `extends` steps.
+
+It ends circular references.
+"""
+_TOP_LEVEL = {"services", "version", "name", "include", "volumes", "networks", "configs", "secrets"}
+
+
+class Project:
+    """The merged files of `--compose`. The constructor and all methods raise `OptionError`."""
+
+    def __init__(self, names: Sequence[str], environment: Mapping[str, str]) -> None:
+        self.files: list[Path] = []
+        for name in names:
+            if name:
+                self.files.append(Path(os.path.normpath(absolute_path(name))))
+            else:
+                environment = _with_env_files(environment, Path.cwd())
+                self.files += _find_files(environment)
+        self.directory = self.files[0].parent
+        self.variables = _with_env_files(environment, self.directory)
+        self.label = ", ".join(map(shown, self.files))
+        self.problems: list[str] = []
+        """The errors of the included files that are left out."""
+        self._includes = 0
+        self._documents = cache(read_documents)
+        self.model = Section(self._load(self.files, self.directory, self.variables))
+        self.service_names = self.model.section("services").names()
+
+    def name(self) -> str:
+        """Return the project's name."""
+        own = Section([each for each in self.model.layers if each[1].file in self.files])
+        return self.variables.get("COMPOSE_PROJECT_NAME") or own.text("name") or self.directory.name
+
+    def service(self, name: str) -> Section:
+        """Return a service, merged with the services that it extends."""
+        services = self.model.section("services")
+        pending, layers = services.section(name).layers, list[Layer]()
+        for _ in range(MAX_REFERENCES):
+            if not pending:
+                return Section(layers, f"services.{name}")
+            layers.insert(0, pending.pop())
+            pending += self._base(Section(layers[:1], f"services.{name}"))
+        raise services.error(name, f"extends is circular, or has more than {MAX_REFERENCES} steps")
+
+    def is_enabled(self, service: Section) -> bool:
+        """Return whether Compose would start a service, given `COMPOSE_PROFILES`."""
+        active = {each.strip() for each in self.variables.get("COMPOSE_PROFILES", "").split(",")}
+        profiles = service.texts("profiles")
+        return not profiles or not active.isdisjoint([*profiles, "*"])
+
+    def _base(self, service: Section) -> list[Layer]:
+        extends, source = service.section("extends", "service"), service.source
+        if not extends.layers:
+            return []
+        if file := extends.path("file"):
+            source = Source(file, file.parent, source.variables)
+        base = Section(self._layers(source)).section("services").section(extends.text("service"))
+        if not base.layers:
+            raise extends.error("service", f"{shown(source.file)} has no such service")
+        return base.layers
+
+    def _layers(self, source: Source) -> list[Layer]:
+        """Return a file's documents. Version 1 has the services at the top level."""
+        return [
+            ({"services": each} if _TOP_LEVEL.isdisjoint(each) else each, source)
+            for each in self._documents(source.file)
+        ]
+
+    def _load(
+        self, files: Sequence[Path], directory: Path, variables: Mapping[str, str]
+    ) -> list[Layer]:
+        own = [each for file in files for each in self._layers(Source(file, directory, variables))]
+        included: list[Layer] = []
+        for entry in Section(own).sections("include", "path"):
+            self._includes += 1
+            if self._includes > MAX_REFERENCES:
+                raise entry.error("", f"circular, or more than {MAX_REFERENCES} files")
+            try:
+                included += self._include(entry)
+            except OptionError as error:
+                if self._includes > MAX_REFERENCES:
+                    raise
+                self.problems.append(str(error))
+        return included + own
+
+    def _include(self, entry: Section) -> list[Layer]:
+        source = entry.source
+        if not (files := [source.path(each) for each in entry.texts("path")]):
+            raise entry.error("path", "a file is required")
+        directory = entry.path("project_directory") or files[0].parent
+        env_files = [source.path(each) for each in entry.texts("env_file")]
+        return self._load(files, directory, _with_env_files(source.variables, directory, env_files))
+
+
+def _with_env_files(
+    outer: Mapping[str, str], directory: Path, files: Sequence[Path] = ()
+) -> dict[str, str]:
+    """Return `outer` with defaults from the files, from `COMPOSE_ENV_FILES`, or from `.env`."""
+    files = files or [absolute_path(x) for x in outer.get("COMPOSE_ENV_FILES", "").split(",") if x]
+    found = dict(outer)
+    for file in files or filter(Path.is_file, [directory / ".env"]):
+        found |= {**read_env_file(file, found), **outer}
+    return found
+
+
+def _find_files(variables: Mapping[str, str]) -> list[Path]:
+    if names := variables.get("COMPOSE_FILE"):
+        separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
+        return [Path(os.path.normpath(absolute_path(each))) for each in names.split(separator)]
+    for directory in (Path.cwd(), *Path.cwd().parents):
+        main, override = (
+            [directory / each for each in group if (directory / each).exists()][:1]
+            for group in (DEFAULT_NAMES, OVERRIDE_NAMES)
+        )
+        if main:
+            return main + override
+    raise OptionError(
+        f"--compose: neither this directory nor a parent has {', '.join(DEFAULT_NAMES[:-1])} or "
+        f"{DEFAULT_NAMES[-1]}; name the file, as in --compose FILE"
+    )

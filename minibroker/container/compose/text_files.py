@@ -1,0 +1,29 @@
+"""Reads a project's text files, and names them in messages."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ...common.userfiles import read_text
+from ...node.option_table import OptionError
+
+MAX_LENGTH = 1 << 20
+"""Maximum number of characters in a file, and in a value after interpolation."""
+
+
+def shown(path: Path) -> str:
+    """Return a path for a message, relative to the working directory if it is below that."""
+    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+
+
+def read_file(path: Path) -> str:
+    """Return the text of a file. Raises `OptionError`."""
+    try:
+        text = read_text(path)
+    except OSError as error:
+        raise OptionError(f"{shown(path)} cannot be read: {error.strerror}") from None
+    except ValueError as error:
+        raise OptionError(f"{shown(path)}: {error}") from None
+    if len(text) > MAX_LENGTH:
+        raise OptionError(f"{shown(path)} is larger than the limit of {MAX_LENGTH >> 20} MiB")
+    return text
