@@ -16,9 +16,9 @@ from .timers import Timers
 
 if TYPE_CHECKING:
     from .channel import Channel
+    from .channel.transactions import Transaction
     from .queues import Entry
     from .settlement import Settlement
-    from .transaction import Transaction
 
 RECORD_OVERHEAD = 100
 """Approximate size of a message's journal record without the body, in bytes."""

@@ -11,7 +11,8 @@ from functools import lru_cache
 
 from ...errors import AMQPError
 from ...model.arguments import QueueDeclaration
-from ...model.channel import Channel, validate_publish
+from ...model.channel import Channel
+from ...model.channel.publishing import validate_publish
 from ...model.connection import Connection
 from ...model.events import Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import BaseQueue, Entry

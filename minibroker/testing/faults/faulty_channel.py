@@ -13,12 +13,12 @@ from typing import Any, Literal, cast
 from ...common.worker_headers import WORKER_TAG_PREFIX
 from ...model import credit
 from ...model.channel import Channel, DeclareOk, GetOk
+from ...model.channel.transactions import Destinations, Transaction
 from ...model.connection import Connection, Event
 from ...model.events import ChannelClosed, Confirmed
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.settlement import Settlement
-from ...model.transaction import Destinations, Transaction
 from ..watching import RecordingObserver, records_errors
 from ..watching.messages import original_of
 from .after_handler import waits_for_handler

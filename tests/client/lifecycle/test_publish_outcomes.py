@@ -70,7 +70,7 @@ def test_a_delayed_message_is_unroutable_only_if_no_exchange_holds_it(
     send, target, exchange, delay, is_unroutable, tmp_path, monkeypatch
 ):
     if target == "RabbitMQ":  # its plugin also returns the messages that it holds
-        monkeypatch.setattr("minibroker.model.channel.HELD", object())
+        monkeypatch.setattr("minibroker.model.channel.publishing.HELD", object())
     with Broker() as broker, broker.listen(port=0) as server:
         channel = broker.connect().channel()
         channel.declare_exchange(
@@ -88,7 +88,7 @@ def test_a_bridge_recognizes_an_ordinary_exchange_of_a_real_server(exchange):
 
 
 def test_a_bridge_that_may_not_check_the_exchange_warns_and_forwards_once(monkeypatch, caplog):
-    monkeypatch.setattr("minibroker.model.channel.HELD", object())
+    monkeypatch.setattr("minibroker.model.channel.publishing.HELD", object())
     with Broker() as broker, broker.listen(port=0) as server:
         arguments = {"x-delayed-type": "topic"}
         broker.connect().channel().declare_exchange(

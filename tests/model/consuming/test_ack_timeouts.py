@@ -10,7 +10,7 @@ import pytest
 from minibroker import PROFILES
 from minibroker.errors import PreconditionFailed
 from minibroker.events import Cancelled, ChannelClosed
-from minibroker.model.ack_timeouts import CHECKS_PER_TIMEOUT, AckTimeouts, ack_timeout_for
+from minibroker.model.channel.ack_timeouts import CHECKS_PER_TIMEOUT, AckTimeouts, ack_timeout_for
 from minibroker.model.queues import Entry
 from minibroker.model.timers import Timers
 

@@ -10,10 +10,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from .profile import DefaultTimeout
-from .queues import BaseQueue, Consumer, Entry
-from .timers import Timer, Timers
+from ...errors import PreconditionFailed
+from ..events import Cancelled
+from ..profile import DefaultTimeout
+from ..queues import BaseQueue, Consumer, Entry
+from ..settlement import Settlement
+from ..timers import Timer, Timers
+
+if TYPE_CHECKING:
+    from . import Channel
+
 
 CHECKS_PER_TIMEOUT = 30
 """Number of checks per timeout period. A timeout may therefore fire up to 1/30 late."""
@@ -122,3 +130,56 @@ class AckTimeouts:
         self.samples.clear()
         if self.timer is not None:
             self.timer.clear()
+
+
+def _watch_timeouts(self: Channel, entry: Entry) -> None:
+    """Make sure that periodic ack-timeout checks cover a delivered entry."""
+    timeouts, vhost = self.timeouts, self.vhost
+    timeouts.expect(ack_timeout_for(entry.queue, entry.consumer))
+    if self.source is not None:
+        timeouts.expect(ack_timeout_for(self.source, None))
+    for other in () if timeouts.running else self.consumers.values():
+        timeouts.expect(ack_timeout_for(other.queue, other))
+    shortest, timeouts.shortest_expected = timeouts.shortest_expected, None
+    if shortest is not None:
+        timeouts.watch(vhost.timers, vhost.now(), self._last_tag, shortest, self._check_timeouts)
+
+
+def _check_timeouts(self: Channel, now: int) -> None:
+    first = next(iter(self._unacked), None)
+    if first is None:
+        self.timeouts.stop()
+        self._tracks_deliveries = True
+        return
+    self.timeouts.discount_suspension(now)
+    overdue = self.timeouts.find_overdue(
+        now,
+        self._unacked,
+        lambda entry: ack_timeout_for(entry.queue, entry.consumer),
+        self.connection.waives_default_timeout,
+    )
+    if overdue is None:
+        self.timeouts.add_sample(now, self._last_tag, first)
+        return
+    entry, timeout = overdue
+    if self.vhost.profile.consumer_timeout_cancels and entry.consumer is not None:
+        self._cancel_overdue(entry.consumer)
+        self.timeouts.add_sample(now, self._last_tag, first)
+        return
+    self._close_with_error(
+        PreconditionFailed(
+            f"delivery acknowledgement on channel {self.number} timed out. "
+            f"Timeout value used: {timeout} ms. This timeout value can be configured, see "
+            "consumers doc guide to learn more"
+        )
+    )
+
+
+def _cancel_overdue(self: Channel, consumer: Consumer) -> None:
+    tags = [tag for tag, entry in self._unacked.items() if entry.consumer is consumer]
+    entries = [self._unacked.pop(tag) for tag in tags]
+    self.connection._discard_pending(self, consumer)
+    self.consumers.pop(consumer.tag, None)
+    consumer.queue.unsubscribe(consumer)
+    self.connection._send(Cancelled(self, consumer.tag))
+    self._settle_and_resume(Settlement(entries, "lost", requeue=True))
