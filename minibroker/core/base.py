@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from ..clock import Clock, Driver, ManualClock, SystemClock
 from ..common.failures import FailureLog, logger
@@ -27,9 +27,8 @@ from ..model.timers import Timer, Timers
 
 if TYPE_CHECKING:
     from ..history import MessageHistory
-    from ..server.mqtt.clients import VHostClients
-    from ..server.sockets import Listener
     from ..storage import commit
+    from .listeners import Listener
 
 WORK_BATCH_SIZE = 256
 """The number of entries that a queue drops or delivers at a time before other threads
@@ -67,9 +66,9 @@ class BrokerBase:
         self.started_at = self.clock.now()
         """The time at which the broker was created, in milliseconds since the epoch."""
         self._listeners: list[Listener] = []
-        """The network listeners of all protocols."""
-        self._mqtt_clients: dict[str, VHostClients] = {}
-        """The MQTT state that all servers share, by virtual host name. The servers create it."""
+        """The network listeners of all protocols. Each server adds and removes its own."""
+        self._mqtt_clients: dict[str, Any] = {}
+        """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._durability: commit.Durability | None = None

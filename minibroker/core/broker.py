@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..clock import ManualClock
 from ..common.lazy_imports import LazyModule
@@ -17,8 +17,6 @@ from .directory import DirectoryOperations
 from .local import LocalConnection
 
 if TYPE_CHECKING:
-    from ..server import Server
-    from ..server.listener import _Socket
     from . import contents as queue_contents
     from . import dry_run
 else:
@@ -29,16 +27,10 @@ else:
 class CoreBroker(Administration, DirectoryOperations):
     """A broker without network servers. `Broker` adds them, and the public constructor."""
 
-    if TYPE_CHECKING:  # Pyright does not match a cached property with a protocol's attribute.
-        contents: queue_contents.Contents
+    @cached_property
+    def contents(self) -> queue_contents.Contents:
         """Operations on queued messages: peek, move, copy, requeue and delete."""
-    else:
-
-        @cached_property
-        def contents(self) -> queue_contents.Contents:
-            """Operations on queued messages: peek, move, copy, requeue and delete."""
-            commit_if_backlogged = self._commit_if_backlogged
-            return queue_contents.Contents(self._model, self._ensure_open, commit_if_backlogged)
+        return queue_contents.Contents(self._model, self._ensure_open, self._commit_if_backlogged)
 
     # -- Connections
 
@@ -121,8 +113,8 @@ class CoreBroker(Administration, DirectoryOperations):
         for name in (".contents", ".dry_run", *parameters, *storage):
             import_module(name, __package__)
 
-    def _new_socket(self, server: Server) -> _Socket | None:
-        """Return a custom socket handler for a server's new client, or `None` to use the default.
+    def _new_socket(self, server: Any) -> Any:
+        """Return a custom socket handler for a `Server`'s new client, or `None` to use the default.
 
         The test kit overrides this to inject faults.
         """

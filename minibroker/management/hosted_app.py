@@ -20,8 +20,9 @@ from ..common.extras import install_command
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
 from ..core.broker import CoreBroker
+from ..core.listeners import Listener
 from ..server.settings import ServerSettings
-from ..server.sockets import Listener, listen_on_host, release_in_child, url_of
+from ..server.sockets import listen_on_host, release_in_child, url_of
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

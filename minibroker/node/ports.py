@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from .config import ListenerConfig, ServeConfig
 
 if TYPE_CHECKING:
-    from ..server.sockets import Listener
+    from ..core.listeners import Listener
 
 Ports: TypeAlias = dict[str, list[int]]
 """The ports by RabbitMQ's name for the listener, in the order of opening."""

@@ -16,11 +16,11 @@ from functools import partial
 from typing import TypeAlias
 from urllib.parse import urlencode
 
+from ..core.broker import CoreBroker
 from ..errors import NotAllowed
 from ..model.access import CACHE_SIZE, MAX_CACHED_KEY, Access, AnswerPending, ResourceKind, Verb
 from ..model.users import DIRECTORY_USER, Tags, failure_reason
 from .http_auth import Answer, HttpAuth
-from .served_broker import ServedBroker
 from .settings import Backend, Chain
 
 MAX_THREADS = 64
@@ -38,9 +38,7 @@ class ChainLogin:
     With `may_block`, a thread that does not hold the broker's lock waits for the service.
     """
 
-    def __init__(
-        self, broker: ServedBroker, chain: Chain, ip: str, may_block: bool = False
-    ) -> None:
+    def __init__(self, broker: CoreBroker, chain: Chain, ip: str, may_block: bool = False) -> None:
         self.broker = broker
         self._chain = chain
         self._ip = ip

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, Self, TypeVar
 
 from ..common import green, real_time
+from ..core.broker import CoreBroker
 from .listener import Server
 from .protocols import MANAGEMENT, WEB_STOMP, ListenerProtocol
-from .served_broker import ServedBroker
 from .settings import INTERNAL_ONLY, ServerSettings
 
 RESTART_DELAY = 0.05
@@ -168,7 +168,7 @@ class HostedServer:
 
     def __init__(
         self,
-        broker: ServedBroker,
+        broker: CoreBroker,
         address: Endpoint,
         settings: ServerSettings | None = None,
         uvloop: bool | None = None,
@@ -295,9 +295,7 @@ class HostedServer:
                 self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
-    def _run(
-        self, broker: ServedBroker, address: Endpoint, settings: ServerSettings | None
-    ) -> None:
+    def _run(self, broker: CoreBroker, address: Endpoint, settings: ServerSettings | None) -> None:
         try:
             run_to_end(self._loop, self._main(broker, address, settings), broker._model.on_error)
         finally:
@@ -306,7 +304,7 @@ class HostedServer:
                 self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 
     async def _main(
-        self, broker: ServedBroker, address: Endpoint, settings: ServerSettings | None
+        self, broker: CoreBroker, address: Endpoint, settings: ServerSettings | None
     ) -> None:
         try:
             server = Server(broker, settings)
@@ -341,7 +339,7 @@ class Serving:
     """
 
     def __init__(
-        self, broker: ServedBroker, address: Address, settings: ServerSettings | None = None
+        self, broker: CoreBroker, address: Address, settings: ServerSettings | None = None
     ) -> None:
         self._broker = broker
         self._address = address

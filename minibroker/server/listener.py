@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ..common.forks import on_fork
 from ..common.unix_sockets import AF_UNIX
+from ..core.broker import CoreBroker
+from ..core.listeners import Listener
 from ..errors import ConnectionForced, InternalError
 from ..wire.amqp.frames import Piece
 from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
@@ -34,10 +36,8 @@ from .port_reservations import PortReservations
 from .protocol import GREETING, ServerConnection
 from .protocols import AMQP, MQTT, PROTOCOLS, STOMP, ListenerProtocol
 from .sasl import Peer
-from .served_broker import ServedBroker
 from .settings import ServerSettings
 from .sockets import (
-    Listener,
     has_hung_up,
     is_loopback,
     listen_at,
@@ -117,7 +117,7 @@ class Server:
 
     def __init__(
         self,
-        broker: ServedBroker,
+        broker: CoreBroker,
         settings: ServerSettings | None = None,
         *,
         own_loop: bool = False,
@@ -266,7 +266,7 @@ class Server:
         self._servers.append(server)
 
     def _new_socket(self, protocol: ListenerProtocol, via_directory: bool = False) -> _Socket:
-        sock = self.broker._new_socket(self) or _Socket(self)
+        sock: _Socket = self.broker._new_socket(self) or _Socket(self)
         sock.port_protocol, sock.via_directory = protocol, via_directory
         return sock
 

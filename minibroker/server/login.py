@@ -6,12 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ..core.broker import CoreBroker
 from ..errors import CommandInvalid
 from ..model.declare import MAX_NAME_BYTES
 from ..model.users import DIRECTORY_USER, GUEST, failure_reason
 from .certificates import user_name
 from .sasl import PASSWORD_READERS, LoginRefused, Peer
-from .served_broker import ServedBroker
 from .settings import INTERNAL_ONLY, MECHANISMS, Chain, ServerSettings
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class Authenticator:
     failure and raises `LoginRefused`. With an HTTP backend it may also raise `AnswerPending`.
     """
 
-    broker: ServedBroker
+    broker: CoreBroker
     settings: ServerSettings
     peer: Peer
     log_refusal: Callable[[str, str], None]
@@ -133,7 +133,7 @@ class Authenticator:
         return LoginRefused(mechanism, name, reason)
 
 
-def chain_login(broker: ServedBroker, chain: Chain, ip: str, may_block: bool = False) -> ChainLogin:
+def chain_login(broker: CoreBroker, chain: Chain, ip: str, may_block: bool = False) -> ChainLogin:
     """Create a `ChainLogin`, whose module only a server with an HTTP backend imports."""
     from .auth_chain import ChainLogin  # noqa: PLC0415 -- see above
 

@@ -17,6 +17,7 @@ from enum import Enum
 from functools import partial
 from typing import Protocol, cast
 
+from ..core.broker import CoreBroker
 from ..errors import AMQPError, ConnectionForced, PublisherRefused, ResourceError
 from ..model.access import AnswerPending
 from ..model.admission import PublishDeferred
@@ -37,7 +38,6 @@ from .heartbeats import Heartbeats
 from .incomplete import MAX_BLOCKED_SHARE, IncompleteMessages
 from .login import Authenticator
 from .sasl import LoginRefused, Peer
-from .served_broker import ServedBroker
 from .settings import ServerSettings
 
 PROTOCOL_HEADER_SIZE = 8
@@ -104,7 +104,7 @@ class ServerConnection(AbstractServerConnection):
     """Maximum bytes that are read before the client has logged in."""
 
     def __init__(
-        self, broker: ServedBroker, settings: ServerSettings, peer: Peer, owner: SocketOwner
+        self, broker: CoreBroker, settings: ServerSettings, peer: Peer, owner: SocketOwner
     ) -> None:
         self.broker = broker
         self.settings = settings

@@ -10,11 +10,9 @@ import ipaddress
 import os
 import select
 import socket
-import ssl
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -36,27 +34,6 @@ BIND_DETECTS_OVERLAP = sys.platform == "linux"
 PROBE_TIMEOUT = 0.05
 """Seconds to wait for a local listener. Windows takes two seconds to report that there is none."""
 _LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-
-
-@dataclass(slots=True)
-class Listener:
-    """A description of a listening socket, as shown to administrators."""
-
-    protocol: str
-    """The protocol as RabbitMQ names it, such as `amqp`, `amqp/ssl` or `http`."""
-    address: str
-    port: int
-    """The TCP port, or 0 for a Unix socket."""
-    context: ssl.SSLContext | None = None
-
-    @classmethod
-    def of(
-        cls, sock: socket.socket, protocol: str, context: ssl.SSLContext | None = None
-    ) -> Listener:
-        """Describe a listening socket. Pass `context` if it uses TLS."""
-        name = sock.getsockname()
-        address, port = (name, 0) if sock.family == AF_UNIX else name[:2]
-        return cls(protocol if context is None else f"{protocol}/ssl", address, port, context)
 
 
 def listen_on_host(host: str, port: int) -> list[socket.socket]:

@@ -7,7 +7,7 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from ..common.descriptors import ensure_spare_descriptors
 from ..common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
+from ..core.broker import CoreBroker
 from ..errors import LogError, LogLocked
 from ..server.accepting import RETRY_DELAY, new_accept_outage
 from ..server.listener import Accepting
@@ -49,21 +50,6 @@ class HttpApi(Protocol):
         """Close all sockets."""
 
 
-class Storage(Protocol):
-    """The storage operations that clients can request. `Broker` implements it."""
-
-    def _require_options(self, options: DirectoryOptions) -> None:
-        """Apply a client's options. Raises `ValueError` if one is invalid."""
-
-    def directory_is_in_place(self) -> bool:
-        """Return whether the data directory's path still leads to the broker's log."""
-        ...
-
-    def read_snapshot(self) -> Generator[tuple[str, bytes], None, None]:
-        """Return the content of a snapshot."""
-        ...
-
-
 class Host(Protocol):
     """The server whose clients a `DirectoryListener` accepts. `Server` implements it."""
 
@@ -86,13 +72,13 @@ class DirectoryListener:
     def __init__(
         self,
         directory: Path,
-        storage: Storage | None,
+        broker: CoreBroker | None,
         new_http_api: Callable[[], HttpApi],
         on_stop: Callable[[], None] | None = None,
     ) -> None:
         """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop."""
         self._directory = directory
-        self._storage = storage
+        self._broker = broker
         self._new_http_api = new_http_api
         self._on_stop = on_stop
         self._http_api: HttpApi | None = None
@@ -105,7 +91,7 @@ class DirectoryListener:
         self._restore_error = ""
         self._watch: DeletionWatch | None = None
         self.address = PublishedAddress(
-            directory, lambda: storage is not None and storage.directory_is_in_place()
+            directory, lambda: broker is not None and broker.directory_is_in_place()
         )
         self.setup_tasks: set[asyncio.Task[None]] = set()
         self.sockets: tuple[socket.socket, ...] = ()
@@ -230,8 +216,8 @@ class DirectoryListener:
         if service == "broker":
             await self._server._serve_directory_client(sock)
         elif service == "backup":
-            assert self._storage is not None
-            job = sock, self._storage.read_snapshot()
+            assert self._broker is not None
+            job = sock, self._broker.read_snapshot()
             Thread(target=send_snapshot, args=job, name="minibroker-backup", daemon=True).start()
         else:
             assert self._http_api is not None
@@ -275,11 +261,11 @@ class DirectoryListener:
         if service in {"stop", "stop-if-idle"}:
             await self._stop(service == "stop")
             return "stop"
-        if service not in {"broker", "http"} and not (service == "backup" and self._storage):
+        if service not in {"broker", "http"} and not (service == "backup" and self._broker):
             raise LogError(f"the running broker does not offer the service {service!r}")
         ensure_spare_descriptors(sock.fileno())
-        if self._storage is not None:
-            self._storage._require_options(DirectoryOptions.from_mapping(request))
+        if self._broker is not None:
+            self._broker._require_options(DirectoryOptions.from_mapping(request))
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()
         return str(service)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from minibroker.core.listeners import Listener
 from minibroker.server import sockets
 from minibroker.server.sockets import is_loopback, listen_on_host, listen_on_unix_socket, url_of
 
@@ -198,7 +199,7 @@ def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     monkeypatch.delattr(socket, "AF_UNIX", raising=False)
     [listening] = listen_on_host("127.0.0.1", 0)
     with closing(listening):
-        assert sockets.Listener.of(listening, "amqp").address == "127.0.0.1"
+        assert Listener.of(listening, "amqp").address == "127.0.0.1"
         assert url_of(listening, tls=False) == f"amqp://127.0.0.1:{listening.getsockname()[1]}"
     with pytest.raises(OSError, match="Python does not support Unix sockets on this system"):
         listen_on_unix_socket(str(tmp_path / "s"))

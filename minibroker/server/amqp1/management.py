@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote
 from zlib import crc32
 
+from ...core.broker import CoreBroker
 from ...errors import (
     AccessRefused,
     AMQPError,
@@ -29,7 +30,6 @@ from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.typed_values import UnsignedInt
 from ..node_name import node_name
-from ..served_broker import ServedBroker
 from .addresses import MAX_ADDRESS, find_queue
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, ConditionError
 from .consumer import OutgoingLink
@@ -122,7 +122,7 @@ class RequestLink(IncomingLink):
 class Request(NamedTuple):
     """The argument of a route handler. An `AMQPError` from the handler becomes the status code."""
 
-    broker: ServedBroker
+    broker: CoreBroker
     channel: Channel
     name: str
     """The path segment after the resource type, such as the queue name."""

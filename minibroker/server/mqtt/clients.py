@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from ...core.broker import CoreBroker
 from ...model.vhost import VHost
-from ..served_broker import ServedBroker
 from .memory import QueueMemory
 from .retained import RetainedMessages
 from .session import Session
@@ -22,9 +22,9 @@ class VHostClients:
     """The sessions of the connected clients, by client ID."""
 
 
-def clients_of(broker: ServedBroker, vhost: VHost) -> VHostClients:
+def clients_of(broker: CoreBroker, vhost: VHost) -> VHostClients:
     """Return the shared MQTT state of a virtual host, creating it on first use."""
-    clients = broker._mqtt_clients.get(vhost.name)
+    clients: VHostClients | None = broker._mqtt_clients.get(vhost.name)
     # The test kit replaces virtual hosts when it restarts a broker or restores a snapshot.
     if clients is None or clients.vhost is not vhost:
         retained = RetainedMessages(broker, vhost)

@@ -16,6 +16,7 @@ from itertools import islice, takewhile
 
 from sortedcontainers import SortedDict
 
+from ...core.broker import CoreBroker
 from ...errors import PreconditionFailed
 from ...model.arguments import MAX_EXPIRY, QueueDeclaration, check_equivalent_queue, parse_queue
 from ...model.channel import Channel
@@ -25,7 +26,6 @@ from ...model.queues import BaseQueue, Entry
 from ...model.timers import Timer
 from ...model.vhost import VHost
 from ...wire.properties import PERSISTENT, Properties
-from ..served_broker import ServedBroker
 from .conversion import DUE, QOS, TOPIC, expiry_of, filters_for, is_valid_topic, shape_of, topic_of
 from .queues import RETAINED_QUEUE, consume_alone, delete_unusable, enqueue
 
@@ -47,7 +47,7 @@ class _RetainingConnection(Connection):
 class RetainedMessages:
     """The retained messages of one virtual host. Call it under the broker's lock."""
 
-    def __init__(self, broker: ServedBroker, vhost: VHost) -> None:
+    def __init__(self, broker: CoreBroker, vhost: VHost) -> None:
         self._broker = broker
         self._vhost = vhost
         self._entries: SortedDict[str, Entry] = SortedDict()
