@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from numbers import Number
+from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from ..clock import Clock
@@ -22,6 +23,7 @@ if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not
     from ..common.directory_options import DirectoryOptions
     from ..server import HostedServer, ServerSettings, Serving
     from ..shared import ServingLock
+    from ..shared.listener import DirectoryListener, HttpApi
     from ..storage import commit
     from ..storage.segments import filesystem
 else:
@@ -270,7 +272,6 @@ class Broker(CoreBroker):
         """
         from ..server.hosting import HostedServer  # noqa: PLC0415 -- loads asyncio
         from ..shared import take_over  # noqa: PLC0415 -- as above
-        from .sharing import new_listener  # noqa: PLC0415 -- as above
 
         self._ensure_open()
         if self.directory is None:
@@ -279,12 +280,24 @@ class Broker(CoreBroker):
             return
         lock = lock or take_over(self.directory)
         try:
-            server = HostedServer(self, new_listener(self), settings)
+            server = HostedServer(self, self._new_listener(), settings)
         except BaseException:
             lock.release()
             raise
         self._serving_lock = lock
         self.on_close(server.close)
+
+    def _new_listener(self, on_stop: Callable[[], None] | None = None) -> DirectoryListener:
+        """Create the listener for the clients of the data directory."""
+        from ..shared.listener import DirectoryListener  # noqa: PLC0415 -- loads asyncio
+
+        def new_http_api() -> HttpApi:
+            from ..management.directory_api import DirectoryApi  # noqa: PLC0415 -- rarely needed
+
+            return DirectoryApi(self)
+
+        assert self.directory is not None
+        return DirectoryListener(Path(self.directory), self, new_http_api, on_stop)
 
     def _open_storage(
         self,

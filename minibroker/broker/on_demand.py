@@ -19,7 +19,6 @@ from ..shared.files import LOG_FILE, ServingLock, create_file
 from ..shared.isolation import remaining_limits
 from ..storage.segments.ownership import no_follow_flag
 from .broker import Broker
-from .sharing import new_listener
 
 CHECK_INTERVAL = 1.0
 """The broker exits after this many seconds without any client."""
@@ -48,7 +47,7 @@ class OnDemandBroker:
             logger.warning("the broker process has inherited the hard limit %s=%d", name, value)
         self._broker = Broker._open_directory(str(directory), options)
         self._lock = lock
-        self._listener = new_listener(self._broker, self._stopping.set)
+        self._listener = self._broker._new_listener(self._stopping.set)
         self._owns_directory = self._listener.address.owns_directory
         log_file.addFilter(lambda _: self._owns_directory())
         try:
