@@ -11,12 +11,11 @@ from ..common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .consumers import Consumers
-    from .kit_broker import TestBroker
-    from .kit_vhost import TestVHost
+    from .kit_broker import TestBroker, TestVHost
     from .patches.program_time import move_program, share_clock
+    from .settling.settler import NotSettled
     from .unittest_cases import AsyncBrokerTestCase, BrokerTestCase
     from .waiting.deadline import set_default_timeout, set_patience
-    from .waiting.settling import NotSettled
 
 __all__ = [
     "AsyncBrokerTestCase",
@@ -35,9 +34,9 @@ _LAZY_MODULES = {
     "AsyncBrokerTestCase": "unittest_cases",
     "BrokerTestCase": "unittest_cases",
     "Consumers": "consumers",
-    "NotSettled": "waiting.settling",
+    "NotSettled": "settling.settler",
     "TestBroker": "kit_broker",
-    "TestVHost": "kit_vhost",
+    "TestVHost": "kit_broker",
     "move_program": "patches.program_time",
     "set_default_timeout": "waiting.deadline",
     "set_patience": "waiting.deadline",

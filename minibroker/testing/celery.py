@@ -21,9 +21,9 @@ from ..model.queues import Entry
 from .formatting import section
 from .kit_broker import TestBroker
 from .patches.program_time import as_datetime
+from .settling.settler import NotSettled
 from .waiting.activity import KEEPS_CHANGING, Busy, Scope
 from .waiting.deadline import Deadline
-from .waiting.settling import NotSettled
 
 __all__ = ["follow_clock"]
 

@@ -16,8 +16,8 @@ from ..common.text_values import split_commas
 from ..model.profile import DEFAULT, get_profile
 from ..snapshots import Snapshot
 from .faults.trigger import describe_unused
-from .kit_broker import AMQP_PORT, TestBroker
-from .kit_vhost import TestVHost, VHostInspector
+from .kit_broker import AMQP_PORT, TestBroker, TestVHost
+from .kit_vhost import VHostInspector
 from .lint import describe
 from .matching import require_list
 from .patches.addresses import patch_sockets, redirected

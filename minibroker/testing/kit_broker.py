@@ -1,14 +1,14 @@
-"""`TestBroker`: a broker that records its activity and starts a server on demand."""
+"""`TestBroker`, which records its activity and starts a server on demand, and `TestVHost`."""
 
 from __future__ import annotations
 
 import os
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from ..broker.broker import Broker
 from ..clock import Clock, ManualClock
@@ -35,17 +35,17 @@ from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, restart
 from .faults.trigger import UnusedFault, describe_unused
-from .kit_vhost import TestVHost, VHostInspector
+from .kit_vhost import VHostInspector
 from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
 from .patches.installer import release
+from .settling.clock_waits import ClockWaits
+from .settling.settler import Settler
 from .waiting.activity import Activity
-from .waiting.clock_waits import ClockWaits
 from .waiting.greenlets import greenlets
 from .waiting.heartbeats import mark_clients_alive, send_heartbeats
 from .waiting.pika_connections import close_loops, track_connections
-from .waiting.settling import Settler
 from .watching import Recorder
 from .watching.recorder import recording_net_changes
 
@@ -536,3 +536,62 @@ class TestBroker(Broker, VHostInspector):
         if kind is not None:
             self.faults._take_unused()  # the test failed before it could trigger them
         super().__exit__(kind, error, traceback)
+
+
+class TestVHost(VHostInspector):
+    """A virtual host of a `TestBroker`, with the same queries and assertions. Thread-safe.
+
+    Get one from `TestBroker.at` or `TestBroker.fresh_vhost`. As a context manager, it deletes the
+    virtual host on exit.
+
+    Args:
+        broker: The broker that owns the virtual host.
+        name: The name of the virtual host.
+    """
+
+    __test__ = False  # tells pytest that this is not a test class
+
+    def __init__(self, broker: TestBroker, name: str) -> None:
+        self.broker = self._broker = broker
+        self.name = self._vhost_name = name
+
+    @property
+    def faults(self) -> Faults:
+        """The faults of the whole broker. Closing this virtual host removes them, unless their
+        filter names another virtual host.
+        """
+        return self.broker.faults
+
+    def connect(self, user: str = "guest") -> LocalConnection:
+        """Open an in-process connection to this virtual host; see `TestBroker.connect`.
+
+        Args:
+            user: The user whose permissions apply.
+
+        Returns:
+            The new connection.
+        """
+        return self.broker.connect(self.name, user)
+
+    def close(self) -> None:
+        """Delete the virtual host and its contents, and close its connections."""
+        self.broker._empty_queries.report(self.name)
+        self.faults.clear(self.name)
+        with self.broker._model.lock:
+            self.faults.reconnects.clear(self.name)
+            self.broker._activity.ignored_queues.pop(self.name, None)
+        with suppress(KeyError):
+            self.broker.delete_vhost(self.name)
+            with self.broker._model.lock:
+                self.broker.recorder.forget(self.name)
+        for address in list(self.broker._addresses):
+            reset_celery_pools(*address, self.name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<TestVHost {self.name!r}>"

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Self
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from ..core.local import LocalConnection
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
 from ..model.queues import BaseQueue, Entry
@@ -16,16 +15,14 @@ from ..model.vhost import VHost
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
 from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
-from .celery_pools import reset_celery_pools
 from .consumers import Consumers, VHostClients
 from .empty_queries import names_in
-from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
 from .negative import FindProblems, Names, type_problems
 from .reports import Journey, journeys, summary
+from .settling.settler import SettleRequest, checked_patterns
 from .waiting.activity import matches_any
-from .waiting.settling import SettleRequest, checked_patterns
 from .watching import SentError
 from .watching.messages import DeadMessage, PublishedMessage, QueuedMessage, original_of
 
@@ -385,62 +382,3 @@ class VHostInspector(Assertions):
 
 Questions = VHostInspector
 """An alias of `VHostInspector`, kept for backward compatibility."""
-
-
-class TestVHost(VHostInspector):
-    """A virtual host of a `TestBroker`, with the same queries and assertions. Thread-safe.
-
-    Get one from `TestBroker.at` or `TestBroker.fresh_vhost`. As a context manager, it deletes the
-    virtual host on exit.
-
-    Args:
-        broker: The broker that owns the virtual host.
-        name: The name of the virtual host.
-    """
-
-    __test__ = False  # tells pytest that this is not a test class
-
-    def __init__(self, broker: TestBroker, name: str) -> None:
-        self.broker = self._broker = broker
-        self.name = self._vhost_name = name
-
-    @property
-    def faults(self) -> Faults:
-        """The faults of the whole broker. Closing this virtual host removes them, unless their
-        filter names another virtual host.
-        """
-        return self.broker.faults
-
-    def connect(self, user: str = "guest") -> LocalConnection:
-        """Open an in-process connection to this virtual host; see `TestBroker.connect`.
-
-        Args:
-            user: The user whose permissions apply.
-
-        Returns:
-            The new connection.
-        """
-        return self.broker.connect(self.name, user)
-
-    def close(self) -> None:
-        """Delete the virtual host and its contents, and close its connections."""
-        self.broker._empty_queries.report(self.name)
-        self.faults.clear(self.name)
-        with self.broker._model.lock:
-            self.faults.reconnects.clear(self.name)
-            self.broker._activity.ignored_queues.pop(self.name, None)
-        with suppress(KeyError):
-            self.broker.delete_vhost(self.name)
-            with self.broker._model.lock:
-                self.broker.recorder.forget(self.name)
-        for address in list(self.broker._addresses):
-            reset_celery_pools(*address, self.name)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __repr__(self) -> str:
-        return f"<TestVHost {self.name!r}>"

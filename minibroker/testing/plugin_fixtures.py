@@ -19,8 +19,7 @@ if TYPE_CHECKING:
 
     from ..clock import ManualClock
     from .consumers import Consumers
-    from .kit_broker import TestBroker
-    from .kit_vhost import TestVHost
+    from .kit_broker import TestBroker, TestVHost
     from .processes.supervised import ApplicationProcess
     from .real import RealBroker, RealClock
 

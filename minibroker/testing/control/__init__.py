@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..waiting.settling import NotSettled
+from ..settling.settler import NotSettled
 from .broker_routes import BROKER_ROUTES, CLOCK_ROUTES, SNAPSHOT_ROUTES
 from .endpoint import Endpoint, HttpError
 from .fault_routes import FAULT_ROUTES

@@ -7,9 +7,9 @@ from typing import Any
 
 from ...common.text_values import split_commas
 from ..assertions import PROPERTIES
-from ..kit_vhost import TestVHost
+from ..kit_broker import TestVHost
 from ..matching import ANYTHING
-from ..waiting.settling import SettleRequest
+from ..settling.settler import SettleRequest
 from . import views
 from .endpoint import HttpError
 from .routing import BODY_FIELDS, Request, Route

@@ -19,8 +19,7 @@ from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...server.hosting import CLOSE_TIMEOUT
 from ...snapshots import Snapshot
-from ..kit_broker import TestBroker
-from ..kit_vhost import TestVHost
+from ..kit_broker import TestBroker, TestVHost
 from .endpoint import HttpError
 
 T = TypeVar("T")

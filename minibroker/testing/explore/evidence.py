@@ -14,7 +14,7 @@ from ...model.message import Message
 from ...model.queues import BaseQueue
 from ..formatting import truncated_repr
 from ..libraries import Role, role_of
-from ..waiting.settling import NotSettled
+from ..settling.settler import NotSettled
 from ..watching.messages import DeadMessage, MessageView
 from .application import Application, Lost
 from .ending import looping_message

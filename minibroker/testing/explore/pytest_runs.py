@@ -19,11 +19,10 @@ from _pytest.runner import runtestprotocol
 from ...common.advice import UsageWarning
 from ..consumers.errors import comes_from_client, is_connection_error
 from ..consumers.run import cancel_other_tasks
-from ..kit_broker import TestBroker, creation_listeners
-from ..kit_vhost import TestVHost
+from ..kit_broker import TestBroker, TestVHost, creation_listeners
 from ..patches.origins import Lifetime, classifying
 from ..plugin_state import CASE, IS_RERUN, SHARED, UNRELATED
-from ..waiting.settling import NotSettled
+from ..settling.settler import NotSettled
 from . import ending, shared_state
 from .evidence import Run
 from .roles import Classifier

@@ -21,10 +21,10 @@ from ..formatting import latest_published, section
 from ..kit_broker import TestBroker
 from ..matching import require_list
 from ..patches.installer import release
+from ..settling.settler import blocked_loop_hint, checked_patterns, not_settled
 from ..waiting.activity import matches_any
 from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
-from ..waiting.settling import blocked_loop_hint, checked_patterns, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import reconstruct_deaths
 from .peeking import Peeker

@@ -1,1 +1,1 @@
-"""Waiting for clients without fixed sleeps: timeouts, settling and clock synchronization."""
+"""The basis of all waits: timeouts, and checks of whether threads and sockets are idle."""

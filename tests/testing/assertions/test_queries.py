@@ -53,7 +53,7 @@ def test_query_in_a_fault_callback_does_not_wait(monkeypatch: pytest.MonkeyPatch
         with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
             channel = connection.channel()
             channel.confirm_delivery()
-            monkeypatch.setattr("minibroker.testing.waiting.settling.wait_until_read", pytest.fail)
+            monkeypatch.setattr("minibroker.testing.settling.settler.wait_until_read", pytest.fail)
             for _ in range(2):
                 channel.basic_publish("", "nowhere", b"1")
             monkeypatch.undo()

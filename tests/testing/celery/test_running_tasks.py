@@ -10,8 +10,8 @@ import pytest
 
 from minibroker import Properties
 from minibroker.testing.celery import follow_clock
+from minibroker.testing.settling.settler import NotSettled
 from minibroker.testing.waiting import deadline
-from minibroker.testing.waiting.settling import NotSettled
 
 if TYPE_CHECKING:
     from .conftest import Application

@@ -16,13 +16,18 @@ from ...common.advice import caller_location, warn_at
 from ...history.trail import format_time
 from ...model.vhost import VHost
 from ..formatting import MAX_RECENT, requeued_text, section
+from ..waiting.activity import KEEPS_CHANGING, THREAD_TIMEOUT, Busy, Scope
+from ..waiting.deadline import Deadline
+from ..waiting.greenlets import greenlets
+from ..waiting.in_transit import wait_until_arrived
+from ..waiting.threads import has_no_other_threads, running_loop, wait_until_idle
+from ..waiting.unread_bytes import (
+    QUIET_ITERATIONS,
+    external_connections,
+    read_pending,
+    wait_until_read,
+)
 from ..watching.messages import MessageView
-from .activity import KEEPS_CHANGING, THREAD_TIMEOUT, Busy, Scope
-from .deadline import Deadline
-from .greenlets import greenlets
-from .in_transit import wait_until_arrived
-from .threads import has_no_other_threads, running_loop, wait_until_idle
-from .unread_bytes import QUIET_ITERATIONS, external_connections, read_pending, wait_until_read
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker

@@ -19,7 +19,8 @@ import pytest
 from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting import clock_waits, deadline
+from minibroker.testing.settling import clock_waits
+from minibroker.testing.waiting import deadline
 from minibroker_client import Connection, Queue
 
 from ...support.counting import calls
@@ -503,7 +504,7 @@ def test_consumers_of_brokers_that_share_a_clock_work_in_time_order() -> None:
 @pytest.fixture
 def forbid_waiting(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Fail the test if the clock waits for a consumer."""
-    monkeypatch.setattr("minibroker.testing.waiting.settling.Settler.wait_for_change", pytest.fail)
+    monkeypatch.setattr("minibroker.testing.settling.settler.Settler.wait_for_change", pytest.fail)
 
 
 @requires("list of the sockets of a process")

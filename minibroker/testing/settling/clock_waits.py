@@ -17,10 +17,9 @@ from ...common.advice import caller_location, warn_at
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
-from .activity import Busy, Scope
-from .deadline import Deadline
-from .settling import blocked_loop_hint
-from .threads import (
+from ..waiting.activity import Busy, Scope
+from ..waiting.deadline import Deadline
+from ..waiting.threads import (
     IDLE_IS_EXACT,
     StackPosition,
     busy_positions,
@@ -28,7 +27,8 @@ from .threads import (
     has_unstarted_task,
     wait_until_idle,
 )
-from .unread_bytes import unread_by_clients
+from ..waiting.unread_bytes import unread_by_clients
+from .settler import blocked_loop_hint
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
