@@ -102,7 +102,9 @@ class CommandRunner:
         processes = []
         for each in self._given["app"]:
             run.reports.append(command := Command(each.line, environment))
-            process = ApplicationProcess(command, each.readiness, subscriptions, broker.faults)
+            process = ApplicationProcess(
+                command, each.readiness, subscriptions, broker.faults.clients.supervisor
+            )
             processes.append(process)
             stack.callback(_close, process)
             process._start()

@@ -182,7 +182,7 @@ class TaskErrorPlugin:
         if self._tasks.running():
             return True
         for broker in [each for each in self._brokers if not each.closed]:
-            broker.settler.read_pending()  # the test or the last task may have sent another
+            broker._activity.read_pending()  # the test or the last task may have sent another
         return bool(self._tasks.running())
 
     def _take_finished(self) -> Tasks:

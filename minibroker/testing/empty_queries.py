@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..broker.broker import Broker
 from ..common.advice import caller_location, warn_at
+from ..model.broker_model import BrokerModel
 from ..model.vhost import VHost
 from .assertions import empty_query_warning
 from .negative import FindProblems, Names
@@ -21,8 +21,8 @@ NAME_FIELDS = ("exchange", "routing_key", "queue", "to")
 class EmptyQueries:
     """The queries of one broker that returned nothing. Thread-safe."""
 
-    def __init__(self, broker: Broker, recorder: Recorder) -> None:
-        self._broker = broker
+    def __init__(self, model: BrokerModel, recorder: Recorder) -> None:
+        self._model = model
         self._recorder = recorder
         self._queries: dict[
             tuple[str, tuple[str, int], tuple[str, ...]], tuple[Mapping[str, object], FindProblems]
@@ -32,16 +32,16 @@ class EmptyQueries:
     def add(self, vhost: str, criteria: Mapping[str, object], find: FindProblems) -> None:
         """Record an empty query, if its criteria contain a name."""
         if names := tuple(each for each in map(criteria.get, NAME_FIELDS) if isinstance(each, str)):
-            with self._broker._model.lock:
+            with self._model.lock:
                 self._queries[vhost, caller_location(), names] = criteria, find
 
     def report(self, only_vhost: str | None = None) -> None:
         """Check and discard the queries. Call this before the history is cleared."""
         recorder = self._recorder
-        with self._broker._model.lock:
+        with self._model.lock:
             for key in [each for each in self._queries if only_vhost in {None, each[0]}]:
                 (name, line, _), (criteria, find) = key, self._queries.pop(key)
-                if (vhost := self._broker.vhosts.get(name)) is None:
+                if (vhost := self._model.vhosts.get(name)) is None:
                     continue
                 problems = find(criteria, names_in(vhost, recorder), recorder.publications(name))
                 if text := empty_query_warning(criteria, problems):

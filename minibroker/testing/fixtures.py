@@ -289,15 +289,14 @@ def check_after_test(
     A test that has already failed is not checked, because the failure explains the state that it
     left behind.
     """
-    broker = target._broker
-    unused = broker.faults._take_unused()
+    unused = target._parts.faults._take_unused()
     if not has_passed:
         return
     problems = [_lint(request, target)]
-    if broker.strict:
+    if target._is_strict:
         problems.append(describe_unused(unused))
     else:
-        broker._report_unused(unused)
+        target._report_unused(unused)
     if any(problems):
         pytest.fail("\n".join(each for each in problems if each), pytrace=False)
 

@@ -6,13 +6,13 @@ import os
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from ..broker.broker import Broker
 from ..clock import Clock, ManualClock
-from ..common.advice import warn_at
 from ..common.urls import read_url
 from ..core.local import LocalConnection
 from ..errors import AccessRefused, ConnectionForced
@@ -27,15 +27,16 @@ from ..snapshots import Snapshot, apply, take
 from ..snapshots.to_broker import close_all
 from ..storage.segments import FileSystem
 from .celery_pools import reset_celery_pools
+from .consumers.acks import patch_acks
 from .empty_queries import EmptyQueries
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
+from .faults.fault import BrokerCalls
 from .faults.faults import RefusingUsers
 from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
-from .faults.kill import kill, restart
-from .faults.trigger import UnusedFault, describe_unused
-from .kit_vhost import VHostInspector
+from .faults.kill import KillSwitch
+from .kit_vhost import KitParts, VHostInspector
 from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
@@ -46,7 +47,7 @@ from .waiting.activity import Activity
 from .waiting.greenlets import greenlets
 from .waiting.heartbeats import mark_clients_alive, send_heartbeats
 from .waiting.pika_connections import close_loops, track_connections
-from .watching import Recorder
+from .watching import Recorder, RecordingObserver
 from .watching.recorder import recording_net_changes
 
 if TYPE_CHECKING:
@@ -108,8 +109,6 @@ class TestBroker(Broker, VHostInspector):
 
     clock: ManualClock  # pyright: ignore[reportIncompatibleVariableOverride]  # never reassigned
     """The broker's clock: a `ManualClock`, unless another kind was passed to the constructor."""
-    _log_needs_reopen = False
-    """Whether the broker was killed and has not yet recovered from its data directory."""
 
     def __init__(  # noqa: PLR0913 -- keyword-only settings
         self,
@@ -127,7 +126,7 @@ class TestBroker(Broker, VHostInspector):
             raise ValueError("state=... cannot be combined with a data directory (data=...)")
         if profile is None:
             profile = DEFAULT if state is None else state.profile
-        self._broker, self._vhost_name = self, "/"
+        self._vhost_name = "/"
         self._numbers = count(1)
         self._clock_waits: ClockWaits | None = None
         self.data = data
@@ -149,23 +148,33 @@ class TestBroker(Broker, VHostInspector):
             fsync="never",
         )
         greenlets()  # starts tracing before any consumer runs
-        self._activity = Activity(self)
-        self.settler = Settler(self)
         if isinstance(clock, ManualClock):
-            self._clock_waits = ClockWaits(self)
+            self._clock_waits = ClockWaits(clock, self._activity, self.settler)
         if state is not None:
             apply(self, state)
         for listener in creation_listeners:
             listener(self)
 
     def _prepare(self) -> None:
-        self.recorder = Recorder(self.clock.now, self._lock)
-        self._empty_queries = EmptyQueries(self, self.recorder)
+        self.recorder = Recorder(self.clock.now, self._lock, RecordingObserver)
         self._message_history = self.recorder
         self.lifecycle_lock = threading.RLock()
         """Held while the broker is being killed or restarted, or its server is starting."""
-        self.faults = Faults(self)
+        self._activity = Activity(self._model, self.recorder, self._hosted)
+        calls = BrokerCalls(
+            lambda keep: self._kill_switch.kill_nowait(keep),  # noqa: PLW0108 -- created below
+            self.restart,
+            partial(patch_acks, self),
+        )
+        self.faults = Faults(self._activity, calls)
         """The broker's fault injection interface and fault history."""
+        self._kill_switch: KillSwitch = KillSwitch(self, self._activity, self.faults, self.data)
+        self.settler = Settler(self, self._activity, self.faults, lambda: self.strict)
+        self._parts = KitParts(
+            self, self.recorder, self._activity, self.faults, self.settler,
+            EmptyQueries(self._model, self.recorder),
+            lambda: self.server, lambda: self.strict, lambda: self.plugins,
+        )  # fmt: skip
         self._model.users = RefusingUsers(self.faults._refuses_login)
         self._model.stands_in_for_rabbitmq = True
 
@@ -205,7 +214,9 @@ class TestBroker(Broker, VHostInspector):
 
     def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"
-        connection.delivery_queue = FaultyDeliveryQueue(self.faults, connection)
+        connection.delivery_queue = FaultyDeliveryQueue(
+            connection, self.faults, self._check_plugins
+        )
         connection._channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
         self.faults._on_connect(connection)
@@ -431,7 +442,7 @@ class TestBroker(Broker, VHostInspector):
         """
         self._check_not_in_fault_callback("kill")
         with self.lifecycle_lock:
-            kill(self, keep)
+            self._kill_switch.kill(keep)
 
     def _check_not_in_fault_callback(self, method: str) -> None:
         if self.faults.caller == threading.get_ident():
@@ -449,7 +460,7 @@ class TestBroker(Broker, VHostInspector):
         """
         self._check_not_in_fault_callback("restart")
         with self.lifecycle_lock:
-            restart(self)
+            self._kill_switch.restart()
 
     # -- reset and close
 
@@ -468,7 +479,7 @@ class TestBroker(Broker, VHostInspector):
             self.faults.after_handler.finish_all()
         if self.killed:
             self.restart()
-        self._empty_queries.report()
+        self._parts.empty_queries.report()
         unused = self.faults._take_unused()
         with self._lock, self.recorder.paused():
             self.faults.clear()
@@ -503,7 +514,7 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
-        self._empty_queries.report()
+        self._parts.empty_queries.report()
         self.faults._when_idle.close()
         self.faults.after_handler.discard_all()
         if self._clock_waits is not None:
@@ -518,14 +529,6 @@ class TestBroker(Broker, VHostInspector):
         unused = self.faults._take_unused()
         super().close()
         self._report_unused(unused)
-
-    def _report_unused(self, unused: list[UnusedFault]) -> None:
-        """Warn about faults that never fired, or raise AssertionError in strict mode."""
-        __tracebackhide__ = True
-        if unused and self.strict:
-            raise AssertionError(describe_unused(unused))
-        for each in unused:
-            warn_at(each.text, each.line)
 
     def __exit__(
         self,
@@ -552,7 +555,7 @@ class TestVHost(VHostInspector):
     __test__ = False  # tells pytest that this is not a test class
 
     def __init__(self, broker: TestBroker, name: str) -> None:
-        self.broker = self._broker = broker
+        self.broker, self._parts = broker, broker._parts
         self.name = self._vhost_name = name
 
     @property
@@ -575,7 +578,7 @@ class TestVHost(VHostInspector):
 
     def close(self) -> None:
         """Delete the virtual host and its contents, and close its connections."""
-        self.broker._empty_queries.report(self.name)
+        self._parts.empty_queries.report(self.name)
         self.faults.clear(self.name)
         with self.broker._model.lock:
             self.faults.reconnects.clear(self.name)

@@ -4,30 +4,50 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 from urllib.parse import quote
 
+from ..broker.broker import Broker
+from ..common.advice import warn_at
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
 from ..model.queues import BaseQueue, Entry
 from ..model.queues.listing import ready_entries
 from ..model.vhost import VHost
+from ..server import HostedServer
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
 from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
 from .consumers import Consumers, VHostClients
-from .empty_queries import names_in
+from .empty_queries import EmptyQueries, names_in
+from .faults import Faults
+from .faults.trigger import UnusedFault, describe_unused
 from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
 from .negative import FindProblems, Names, type_problems
 from .reports import Journey, journeys, summary
-from .settling.settler import SettleRequest, checked_patterns
-from .waiting.activity import matches_any
-from .watching import SentError
+from .settling.settler import Settler, SettleRequest, checked_patterns
+from .waiting.activity import Activity, matches_any
+from .watching import Recorder, SentError
 from .watching.messages import DeadMessage, PublishedMessage, QueuedMessage, original_of
 
-if TYPE_CHECKING:
-    from .kit_broker import TestBroker
+
+class KitParts(NamedTuple):
+    """The parts of a `TestBroker` that its virtual hosts share.
+
+    A kill, a restore or a reset replaces none of them, but does replace the `VHost` objects.
+    """
+
+    broker: Broker
+    recorder: Recorder
+    activity: Activity
+    faults: Faults
+    settler: Settler
+    empty_queries: EmptyQueries
+    server: Callable[[], HostedServer]
+    """Returns the server for `url`, and starts it if necessary."""
+    is_strict: Callable[[], bool]
+    plugins: Callable[[], Collection[str]]
 
 
 class VHostInspector(Assertions):
@@ -37,7 +57,7 @@ class VHostInspector(Assertions):
     compares equal (`unittest.mock.ANY`, `pytest.approx`, dirty-equals) or a predicate.
     """
 
-    _broker: TestBroker
+    _parts: KitParts
     _vhost_name: str
 
     # -- data sources
@@ -49,45 +69,46 @@ class VHostInspector(Assertions):
         The servers first read pending client data: a publish has no reply, so it may still be in a
         socket when the test makes its assertion.
         """
-        self._broker.settler.catch_up()
-        if self._broker.settler.wait_for_faults():
-            self._broker.settler.catch_up()
-        with self._broker._model.lock:
-            yield self._broker.vhosts[self._vhost_name]
+        self._parts.settler.catch_up()
+        if self._parts.settler.wait_for_faults():
+            self._parts.settler.catch_up()
+        with self._parts.broker._model.lock:
+            yield self._parts.broker.vhosts[self._vhost_name]
 
     def _all_published(self) -> list[PublishedMessage]:
         with self._current() as vhost:
-            return self._broker.recorder.visible(self._broker.recorder.publications(vhost.name))
+            return self._parts.recorder.visible(self._parts.recorder.publications(vhost.name))
 
     def _all_dead_letters(self) -> list[DeadMessage]:
         with self._current() as vhost:
-            return self._broker.recorder.visible(self._broker.recorder.dead_letters(vhost.name))
+            return self._parts.recorder.visible(self._parts.recorder.dead_letters(vhost.name))
 
     def _summary(self) -> str:
-        if self._vhost_name not in self._broker.vhosts:
+        if self._vhost_name not in self._parts.broker.vhosts:
             return ""
         with self._current() as vhost:
-            return summary(self._broker, vhost)
+            parts = self._parts
+            return summary(vhost, parts.broker.clock, parts.recorder, parts.faults, parts.settler)
 
     def _history_gap(self) -> str:
-        return self._broker.recorder.history_gap(self._vhost_name)
+        return self._parts.recorder.history_gap(self._vhost_name)
 
     def _names(self) -> Names:
         with self._current() as vhost:
-            return names_in(vhost, self._broker.recorder)
+            return names_in(vhost, self._parts.recorder)
 
     def _check_names_later(self, criteria: Mapping[str, object], find: FindProblems) -> None:
-        self._broker._empty_queries.add(self._vhost_name, criteria, find)
+        self._parts.empty_queries.add(self._vhost_name, criteria, find)
 
     @property
     def _is_strict(self) -> bool:
-        return self._broker.strict
+        return self._parts.is_strict()
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
         with self._current() as vhost:
             found = self._inspect_queue(vhost, queue)
-            ready = self._broker.recorder.visible(list(map(self._queued, ready_entries(found))))
+            ready = self._parts.recorder.visible(list(map(self._queued, ready_entries(found))))
             return QueueState(len(ready), found.unacked, len(found.consumers), lambda: ready)
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
@@ -114,11 +135,11 @@ class VHostInspector(Assertions):
         __tracebackhide__ = True
         if name not in vhost.queues:
             raise AssertionError(missing_queue_message(name, vhost.queues))
-        self._broker.recorder.inspected.add((vhost.name, name))
+        self._parts.recorder.inspected.add((vhost.name, name))
         return vhost.queues[name]
 
     def _queued(self, entry: Entry) -> QueuedMessage:
-        trail = self._broker.recorder.find_entry_trail(entry)
+        trail = self._parts.recorder.find_entry_trail(entry)
         requeued = None if trail is None else trail.count("requeued")
         return QueuedMessage(original_of(entry), entry.redelivered, entry.expires, requeued)
 
@@ -129,22 +150,22 @@ class VHostInspector(Assertions):
         """The AMQP URL of the virtual host. First access starts a server on a free port of
         127.0.0.1.
         """
-        return self._vhost_url(self._broker.server.url)
+        return self._vhost_url(self._parts.server().url)
 
     @property
     def host(self) -> str:
         """The IP address in `url`. First access starts the server."""
-        return self._broker.server.host
+        return self._parts.server().host
 
     @property
     def port(self) -> int:
         """The TCP port in `url`. First access starts the server."""
-        return self._broker.server.port
+        return self._parts.server().port
 
     @property
     def native_url(self) -> str:
         """The URL of the virtual host for MiniBroker's native protocol."""
-        return self._vhost_url(self._broker.server.native_url)
+        return self._vhost_url(self._parts.server().native_url)
 
     def _vhost_url(self, url: str) -> str:
         scheme, _, rest = url.partition("://")
@@ -183,7 +204,7 @@ class VHostInspector(Assertions):
         """
         __tracebackhide__ = True
         request = self._settle_request(consumed, wait_for_reconnect)
-        self._broker.settler.settle(request, timeout, drive)
+        self._parts.settler.settle(request, timeout, drive)
 
     async def settle_async(
         self,
@@ -203,7 +224,7 @@ class VHostInspector(Assertions):
             NotSettled: The timeout expired first.
         """
         request = self._settle_request(consumed, wait_for_reconnect)
-        await self._broker.settler.settle_async(request, timeout)
+        await self._parts.settler.settle_async(request, timeout)
 
     def ignore_unacked(self, *queues: str) -> None:
         """Declare that consumers hold the messages of these queues unacked on purpose.
@@ -218,8 +239,8 @@ class VHostInspector(Assertions):
         Raises:
             TypeError: There is no argument, or one is not a string.
         """
-        ignored, name = self._broker._activity.ignored_queues, self._vhost_name
-        with self._broker._model.lock:
+        ignored, name = self._parts.activity.ignored_queues, self._vhost_name
+        with self._parts.broker._model.lock:
             ignored[name] = tuple({*ignored.get(name, ()), *checked_patterns(queues)})
 
     def _settle_request(self, consumed: Collection[str], wait_for_reconnect: bool) -> SettleRequest:
@@ -227,7 +248,7 @@ class VHostInspector(Assertions):
         return SettleRequest(self._vhosts_to_settle, consumed, wait_for_reconnect)
 
     def _vhosts_to_settle(self) -> list[VHost]:
-        vhost = self._broker.vhosts.get(self._vhost_name)
+        vhost = self._parts.broker.vhosts.get(self._vhost_name)
         return [] if vhost is None else [vhost]
 
     # -- consumers of the code under test
@@ -241,9 +262,9 @@ class VHostInspector(Assertions):
         Returns:
             A `Consumers` object for this virtual host, or for all of them on a `TestBroker`.
         """
-        vhost = None if self is self._broker else self._vhost_name
+        vhost = None if isinstance(self, Broker) else self._vhost_name
         return Consumers(
-            VHostClients(self._broker._model, vhost), self._broker.faults, lambda: self.url
+            VHostClients(self._parts.broker._model, vhost), self._parts.faults, lambda: self.url
         )
 
     # -- between tests
@@ -267,20 +288,28 @@ class VHostInspector(Assertions):
             AssertionError: In strict mode, a fault never fired.
         """
         __tracebackhide__ = True
-        broker = self._broker
-        unused = broker.faults._take_unused(self._vhost_name)
-        broker.faults.clear(self._vhost_name)
+        parts = self._parts
+        unused = parts.faults._take_unused(self._vhost_name)
+        parts.faults.clear(self._vhost_name)
         self._purge()
         self.settle(timeout, wait_for_reconnect=False)
         self._purge()  # consumers may have published while they finished
-        broker._empty_queries.report(self._vhost_name)
-        broker.faults._forget(self._vhost_name)
-        with broker._model.lock:
-            broker.recorder.forget(self._vhost_name)
-        broker._report_unused(unused)
+        parts.empty_queries.report(self._vhost_name)
+        parts.faults._forget(self._vhost_name)
+        with parts.broker._model.lock:
+            parts.recorder.forget(self._vhost_name)
+        self._report_unused(unused)
+
+    def _report_unused(self, unused: list[UnusedFault]) -> None:
+        """Warn about faults that never fired, or raise AssertionError in strict mode."""
+        __tracebackhide__ = True
+        if unused and self._is_strict:
+            raise AssertionError(describe_unused(unused))
+        for each in unused:
+            warn_at(each.text, each.line)
 
     def _purge(self) -> None:
-        with self._current() as vhost, self._broker.recorder.paused():
+        with self._current() as vhost, self._parts.recorder.paused():
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
                     exchange.delete()  # only drops the delayed messages; the exchange remains
@@ -305,7 +334,7 @@ class VHostInspector(Assertions):
         """
         self._warn_about_query({"code": code}, type_problems({"code": code}, ()))
         with self._current() as vhost:
-            sent = self._broker.recorder.errors.for_vhost(vhost.name)
+            sent = self._parts.recorder.errors.for_vhost(vhost.name)
             found = [each for each in sent if matches(code, each.code)]
             for each in found:
                 each.inspected = True
@@ -351,10 +380,10 @@ class VHostInspector(Assertions):
             TypeError: An argument is a single string instead of a list.
         """
         with self._current() as vhost:
-            held = self._broker._activity.ignored_queues.get(vhost.name, ())
+            held = self._parts.activity.ignored_queues.get(vhost.name, ())
             return [
                 each
-                for each in lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
+                for each in lint(vhost, self._parts.recorder, ignore, also, self._parts.plugins())
                 if not (each.code == "leaked-unacked" and matches_any(each.subject, held))
             ]
 
@@ -376,8 +405,8 @@ class VHostInspector(Assertions):
         found = self._matching_published(
             build_criteria(ANYTHING, ANYTHING, ANYTHING, None, criteria)
         )
-        with self._broker._model.lock:
-            return journeys(self._broker.recorder, self._vhost_name, found, criteria)
+        with self._parts.broker._model.lock:
+            return journeys(self._parts.recorder, self._vhost_name, found, criteria)
 
 
 Questions = VHostInspector

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ..clock import Clock, ManualClock
 from ..history.trail import format_time
@@ -13,6 +12,7 @@ from ..model.explaining.hints import suggestion
 from ..model.naming import describe_exchange
 from ..model.queues import BaseQueue, Queue
 from ..model.vhost import VHost
+from .faults import Faults
 from .formatting import (
     MAX_RECENT,
     latest_published,
@@ -22,12 +22,10 @@ from .formatting import (
     section,
 )
 from .matching import ANYTHING
+from .settling.settler import Settler
 from .waiting.in_flight import in_flight
 from .watching import Recorder, Step, Trail
 from .watching.messages import PublishedMessage
-
-if TYPE_CHECKING:
-    from .kit_broker import TestBroker
 
 MAX_JOURNEY_LINES = 200
 """Maximum number of lines shown for one message, half from each end."""
@@ -113,12 +111,13 @@ def _describe_known_ids(recorder: Recorder, vhost: str, message_id: object) -> s
     return f"{known}\n{gap}" if gap else known
 
 
-def summary(broker: TestBroker, vhost: VHost) -> str:
+def summary(
+    vhost: VHost, clock: Clock, recorder: Recorder, faults: Faults, settler: Settler
+) -> str:
     """Summarize recent publishes, dead letters, errors, queues, deliveries in flight and faults.
 
     Returns "" if there is nothing to report. Call with the broker's lock held.
     """
-    recorder, faults = broker.recorder, broker.faults
     lines = latest_published(
         recorder.publications(vhost.name), lambda each: _describe_route(each, recorder)
     )
@@ -130,8 +129,7 @@ def summary(broker: TestBroker, vhost: VHost) -> str:
         "queues", (_describe_queue(vhost.queues[name]) for name in sorted(vhost.queues))
     )
     if held := section("in flight", in_flight(vhost)):
-        lines += [*held, *broker.settler.celery_hint([vhost])]
-    clock: Clock = broker.clock
+        lines += [*held, *settler.celery_hint([vhost])]
     if isinstance(clock, ManualClock) and has_pending_deadline(vhost):
         now = format_time(clock.now())
         lines.append(f"the clock is stopped at {now}; call `broker.clock.advance` to move it")

@@ -85,7 +85,7 @@ def test_faults_are_removed(broker: TestBroker, application: LocalConnection) ->
 
 def test_history_is_cleared_with_the_broker_lock_held(broker, monkeypatch) -> None:
     held = []
-    holds = broker.settler.holds_lock
+    holds = broker._activity.holds_lock
     monkeypatch.setattr(broker.recorder, "forget", lambda _: held.append(holds()))
     broker.empty()
     broker.at("other").close()

@@ -50,7 +50,7 @@ class _PendingAck:
         if not self._deadline.remaining:
             run.waits_for_acks = False
         done = run.acks_received >= self._number or not run.waits_for_acks
-        done = done or not run.consumer._expects_crash
+        done = done or not run.consumer.expects_crash
         if run.crashed:  # checked last, because the fault may fire at any time
             raise run.crash_error()
         return done
@@ -69,7 +69,7 @@ def _wrap_ack(real: Function) -> Function:
     @wraps(real)
     def ack(*arguments: Any, **options: Any) -> Any:
         run = current_owner()
-        if not isinstance(run, ConsumerRun) or not (run.consumer._expects_crash or run.crashed):
+        if not isinstance(run, ConsumerRun) or not (run.consumer.expects_crash or run.crashed):
             return real(*arguments, **options)
         thread = threading.current_thread()
         run.acking.add(thread)

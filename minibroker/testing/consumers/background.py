@@ -8,7 +8,7 @@ import threading
 import traceback
 from collections.abc import Callable, Collection, Hashable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self
 
 from ...common.advice import caller_location, warn_at
 from ...errors import ConnectionForced
@@ -17,28 +17,21 @@ from ...model.connection import Connection
 from ...processes.addresses import Subscriptions, address_variables, subscriptions_of
 from ...processes.group import Command, CommandLine
 from ...processes.readiness import Readiness
+from ..faults import Faults
 from ..libraries import Role, callers, role_of
 from ..matching import require_list
 from ..patches.installer import release
 from ..patches.origins import KIT_THREAD
-from ..processes.supervised import ApplicationProcess
+from ..processes.supervised import ApplicationProcess, Supervisor
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames
 from .errors import is_connection_error
-from .run import ConsumerRun
+from .run import ConsumerRun, ConsumerState, ErrorTypes
 
-if TYPE_CHECKING:
-    from ..faults import Faults
-
-ErrorTypes: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
 CRASH_EXIT_TIMEOUT = 1.5
 """Seconds for a crashed consumer's function to exit before it is called again regardless."""
 RESTART_DELAY = 0.02
 """Seconds before a supervised consumer is started again, so that a crash loop does not spin."""
-UNHANDLED_NOTE = (
-    "A callback, task or thread of {} did not handle this exception. If that is intended, pass "
-    "expected_errors={} when you start the consumer."
-)
 
 
 class Clients(Protocol):
@@ -221,7 +214,7 @@ class Consumers:
             Command(command, variables, cwd),
             readiness if consumes or port else None,
             self._clients.subscriptions,
-            self._faults,
+            Supervisor() if self._faults is None else self._faults.clients.supervisor,
         )
         self._running.append(started)
         started._start()
@@ -277,8 +270,10 @@ class ConsumerThread:
     ) -> None:
         self.name = getattr(run, "__qualname__", None) or repr(run)
         names = getattr(run, "__module__", ""), getattr(run, "__qualname__", "")
-        self._site = ".".join(filter(None, names))
-        self._test_thread = threading.current_thread()
+        self._state = ConsumerState(
+            self.name, ".".join(filter(None, names)), faults, expected_errors, self._on_exit,
+            self._crash, self.is_alive,
+        )  # fmt: skip
         self.error: BaseException | None = None
         """The exception that the consumer raised, until `stop` or `join` re-raises it."""
         self._clients = clients
@@ -289,25 +284,24 @@ class ConsumerThread:
         self._was_disconnected = False
         """Whether `stop` has closed a connection."""
         self._stop = stop
-        self._stopping = self._is_abandoned = False
+        self._is_abandoned = False
         self._function = partial(run, *arguments)
         self._faults = faults
-        self._expected_errors = expected_errors
-        self._unhandled: list[BaseException] = []
-        """The first exception that a callback, task or thread did not handle, if any."""
         self._restarter: threading.Thread | None = None
         self._start()
 
     def _start(self) -> None:
-        self._run = ConsumerRun(self, self._function)
+        self._run = ConsumerRun(self._state, self._function)
         self._run.thread.start()
 
     def _on_exit(self, error: BaseException | None) -> None:
         """Record the outcome of the consumer's function. Runs in the consumer's thread."""
-        faults = self._faults
-        if faults is not None and faults._restarts_consumers and not self._stopping:
+        is_restarted = (
+            self._faults is not None and self._faults.clients.supervisor.restarts_consumers
+        )
+        if is_restarted and not self._state.is_stopping:
             self._crash()
-        elif not (self._stopping and error is not None and self._is_due_to_stop(error)):
+        elif not (self._state.is_stopping and error is not None and self._is_due_to_stop(error)):
             self.error = error
 
     def _is_due_to_stop(self, error: BaseException) -> bool:
@@ -317,23 +311,7 @@ class ConsumerThread:
         is_cancelled = isinstance(error, asyncio.CancelledError)
         return is_cancelled or (self._stop is None and is_connection_error(error))
 
-    # -- exceptions of callbacks, tasks and threads
-
-    @property
-    def _is_disrupted(self) -> bool:
-        """Whether the test may have closed the consumer's connections."""
-        return self._stopping or (self._faults is not None and self._faults.count > 0)
-
-    def _add_unhandled(self, error: BaseException) -> None:
-        if not self._unhandled and not isinstance(error, self._expected_errors):
-            error.add_note(UNHANDLED_NOTE.format(self, type(error).__name__))
-            self._unhandled.append(error)
-
     # -- crashes
-
-    @property
-    def _expects_crash(self) -> bool:
-        return self._faults is not None and self._faults._has_action("ack", "crash_consumer")
 
     def _crash(self) -> None:
         run = self._run
@@ -357,7 +335,7 @@ class ConsumerThread:
         # Threads that remain after the function has exited are shared, such as those of a pool.
         crashed.crashed = crashed.thread.is_alive()
         self._earlier_connections, self._own_connections = set(self._clients.connections()), None
-        if not self._stopping:
+        if not self._state.is_stopping:
             self._start()
 
     # -- connections
@@ -401,8 +379,8 @@ class ConsumerThread:
             TimeoutError: The consumer is still running. The message includes its stack.
         """
         deadline = Deadline(None)
-        if not self._stopping:
-            self._stopping = True
+        if not self._state.is_stopping:
+            self._state.is_stopping = True
             if self._stop is not None:
                 self._stop()
         hint = (
@@ -414,11 +392,11 @@ class ConsumerThread:
         try:
             self._wait_for_exit(deadline, since)
         finally:
-            release(self, self.is_alive)
+            release(self._state, self.is_alive)
 
     def _wait_for_exit(self, deadline: Deadline, since: str) -> None:
         while self.is_alive() and not self._is_abandoned:
-            if self._stopping and self._stop is None:
+            if self._state.is_stopping and self._stop is None:
                 self._interrupt(deadline)
             if self._is_restarting:
                 deadline.pause()
@@ -427,8 +405,8 @@ class ConsumerThread:
             if not deadline.remaining and self.is_alive():
                 self._on_timeout(f"{self} is still running {since}\n{self.format_stack()}")
         self._run.collect_task_errors()
-        errors = [each for each in (self.error, *self._unhandled) if each is not None]
-        self.error, self._unhandled = None, []
+        errors = [each for each in (self.error, *self._state.unhandled) if each is not None]
+        self.error, self._state.unhandled = None, []
         if errors:
             raise errors[0]
 
@@ -455,7 +433,8 @@ class ConsumerThread:
         if self._faults is None:  # a real broker does not report who has opened a connection
             return self._open_at_stop is not None and connection not in self._open_at_stop
         return (
-            isinstance(connection, Connection) and self._faults._owner_of(connection) is self._run
+            isinstance(connection, Connection)
+            and self._faults.clients.owner_of(connection) is self._run
         )
 
     def _on_timeout(self, text: str) -> None:

@@ -13,18 +13,15 @@ import threading
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ..faults import Faults
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from ..patches.installer import Function
-from ..patches.origins import KIT_THREAD, ConsumerCrashed, owner_of_thread
+from ..patches.origins import KIT_THREAD, ConsumerCrashed, Owner, owner_of_thread
 from ..waiting.activity import Busy, Scope
 from ..waiting.deadline import Deadline
 from ..waiting.threads import current_frames
-
-if TYPE_CHECKING:
-    from ..faults import Faults
-    from .run import ConsumerRun
 
 MAX_HOLD = 0.25
 """Seconds after which held work starts even though the clients are still busy."""
@@ -38,7 +35,7 @@ TEST_TOOLS = ("minibroker.testing", "pytest_")
 class Handoffs:
     """The work that one run of a consumer has handed off while a crash is expected. Thread-safe."""
 
-    def __init__(self, run: ConsumerRun, faults: Faults) -> None:
+    def __init__(self, run: Owner, faults: Faults) -> None:
         self._run, self._faults = run, faults
         self._gates: list[Future[None]] = []
         """One for each held piece of work. Use it with the broker's lock held."""
@@ -78,9 +75,11 @@ class Handoffs:
     def _gate(self) -> Future[None]:
         gate: Future[None] = Future()
         faults = self._faults
-        own = Scope(Busy.UNACKED, counts=lambda it, _: faults._owner_of(it.connection) is self._run)
+        own = Scope(
+            Busy.UNACKED, counts=lambda it, _: faults.clients.owner_of(it.connection) is self._run
+        )
         with faults.lock:
-            if faults._crashes_after_next_ack() and faults.broker._activity.has_deliveries(own):
+            if faults._crashes_after_next_ack() and faults._activity.has_deliveries(own):
                 self._gates.append(gate)
             else:
                 gate.set_result(None)
@@ -91,7 +90,7 @@ class Handoffs:
 
     def _watch(self, gate: Future[None]) -> None:
         deadline, scope = Deadline(MAX_HOLD), Scope(Busy.THREADS | Busy.SOCKETS)
-        activity = self._faults.broker._activity
+        activity = self._faults._activity
         while deadline.pause(POLL_INTERVAL) and not gate.done() and activity.is_busy(scope):
             pass
         with self._faults.lock:
@@ -105,20 +104,21 @@ class Handoffs:
             with suppress(RuntimeError):  # the loop of a task is closed
                 gate.set_result(None)
 
-    def discard(self) -> None:
+    def discard(self, has_wrapped_ack: bool, unrelated: set[threading.Thread]) -> None:
         """Keep all work from starting, because the run has crashed."""
         with self._faults.lock:
             self._is_over, self.discarded = True, len(self._gates)
-            self.survivors = dict(self._survivors())
+            self.survivors = dict(self._survivors(has_wrapped_ack, unrelated))
             self.release()
 
-    def _survivors(self) -> Iterator[tuple[object, str]]:
+    def _survivors(
+        self, has_wrapped_ack: bool, unrelated: set[threading.Thread]
+    ) -> Iterator[tuple[object, str]]:
         run, frames = self._run, current_frames()
-        if not run.has_wrapped_ack:
+        if not has_wrapped_ack:
             yield run.thread, "a client whose ack call the test kit cannot interrupt"
         if module := sys.modules.get("multiprocessing"):
             yield from ((each, "a child process") for each in module.active_children())
-        unrelated = {run.thread, run.consumer._test_thread, *run.acking}
         for thread in threading.enumerate():
             is_foreign = owner_of_thread(thread) not in {None, run}
             stack = list(callers(frames.get(thread.ident or 0)))

@@ -9,9 +9,11 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeAlias
 
+from ..faults import Faults
 from ..patches.addresses import patch_sockets
 from ..patches.installer import Function, install
 from ..patches.origins import (
@@ -25,21 +27,50 @@ from ..waiting.deadline import Deadline
 from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
 from .handoffs import Handoffs
 
-if TYPE_CHECKING:
-    from .background import ConsumerThread
-
+ErrorTypes: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
 CANCEL_ROUNDS, CANCEL_TIMEOUT = 10, 0.1
 """The number of attempts to end the tasks of a crashed coroutine, and the seconds for each."""
+UNHANDLED_NOTE = (
+    "A callback, task or thread of consumer {!r} did not handle this exception. If that is "
+    "intended, pass expected_errors={} when you start the consumer."
+)
+
+
+@dataclass(slots=True, eq=False)
+class ConsumerState:
+    """The state that all runs of one background consumer share. It also holds their patches."""
+
+    name: str
+    site: str
+    faults: Faults | None
+    expected_errors: ErrorTypes
+    on_exit: Callable[[BaseException | None], None]
+    crash: Callable[[], None]
+    is_alive: Callable[[], bool]
+    test_thread: threading.Thread = field(default_factory=threading.current_thread)
+    is_stopping: bool = False
+    unhandled: list[BaseException] = field(default_factory=list)
+    """The first exception that a callback, task or thread did not handle, if any."""
+
+    @property
+    def is_disrupted(self) -> bool:
+        """Whether the test may have closed the consumer's connections."""
+        return self.is_stopping or (self.faults is not None and self.faults.count > 0)
+
+    @property
+    def expects_crash(self) -> bool:
+        """Whether a fault may crash the consumer at an ack."""
+        return self.faults is not None and self.faults._has_action("ack", "crash_consumer")
 
 
 class ConsumerRun:
     """A call of a consumer's function in a thread. Implements `origins.Owner`. Thread-safe."""
 
-    def __init__(self, consumer: ConsumerThread, function: Callable[[], object]) -> None:
+    def __init__(self, consumer: ConsumerState, function: Callable[[], object]) -> None:
         self.consumer = consumer
         self.crashed = self.is_forced_to_exit = False
         self._stop_deadline: Deadline | None = None
-        faults = consumer._faults
+        faults = consumer.faults
         self._handoffs = None if faults is None else Handoffs(self, faults)
         self.exit_error: BaseException | None = None
         self.acking: set[threading.Thread] = set()
@@ -61,7 +92,7 @@ class ConsumerRun:
 
     def _run(self, function: Callable[[], object]) -> None:
         raised: BaseException | None = None
-        set_thread_origin(Origin(self, False, self.consumer._site))
+        set_thread_origin(Origin(self, False, self.consumer.site))
         try:
             outcome = function()
             if inspect.iscoroutine(outcome):
@@ -70,7 +101,7 @@ class ConsumerRun:
             raised = error
         if not self.crashed:
             self.exit_error = None if self.is_stopped else raised
-            self.consumer._on_exit(raised)
+            self.consumer.on_exit(raised)
 
     async def _run_coroutine(self, work: Coroutine[Any, Any, object]) -> None:
         self._task, self._loop = asyncio.current_task(), asyncio.get_running_loop()
@@ -106,7 +137,7 @@ class ConsumerRun:
     @property
     def is_stopped(self) -> bool:
         """Whether the test has stopped the consumer."""
-        return self.consumer._stopping
+        return self.consumer.is_stopping
 
     def limit_sleeps(self, deadline: Deadline) -> None:
         """End the run at a `time.sleep` that would outlast the deadline of its stop."""
@@ -132,7 +163,7 @@ class ConsumerRun:
 
     def on_error(self, error: BaseException) -> None:
         """Record an exception that a callback or thread did not handle."""
-        self._record(error, self.consumer._is_disrupted)
+        self._record(error, self.consumer.is_disrupted)
 
     def _record(self, error: BaseException, is_disrupted: bool) -> None:
         """Record an exception. After a fault or a stop, a client's own errors are expected."""
@@ -140,8 +171,11 @@ class ConsumerRun:
             return
         if is_connection_error(error) and is_internal(error):
             return
-        if not (is_disrupted and comes_from_client(error)):
-            self.consumer._add_unhandled(error)
+        if is_disrupted and comes_from_client(error):
+            return
+        if not self.consumer.unhandled and not isinstance(error, self.consumer.expected_errors):
+            error.add_note(UNHANDLED_NOTE.format(self.consumer.name, type(error).__name__))
+            self.consumer.unhandled.append(error)
 
     def watch_future(self, future: Any) -> None:
         """Record the exception of a task or future, unless other code retrieves it."""
@@ -155,7 +189,7 @@ class ConsumerRun:
         if self.crashed:
             future.exception()  # asyncio would otherwise log the crash
         else:  # other code may still retrieve the exception
-            self._failed_tasks.append((future, self.consumer._is_disrupted))
+            self._failed_tasks.append((future, self.consumer.is_disrupted))
 
     def collect_task_errors(self) -> None:
         """Record the exceptions of the tasks that no code has awaited."""
@@ -174,7 +208,7 @@ class ConsumerRun:
     @property
     def handoffs(self) -> Handoffs | None:
         """The work that a crash must end, unless no crash is expected or in progress."""
-        return self._handoffs if self.crashed or self.consumer._expects_crash else None
+        return self._handoffs if self.crashed or self.consumer.expects_crash else None
 
     def on_acks(self, count: int) -> None:
         """Record that the broker has processed this many acks from the run."""
@@ -185,8 +219,9 @@ class ConsumerRun:
     def crash(self) -> None:
         """End the run, and start the consumer again. Does not block."""
         if self._handoffs is not None:
-            self._handoffs.discard()
-        self.consumer._crash()
+            unrelated = {self.thread, self.consumer.test_thread, *self.acking}
+            self._handoffs.discard(self.has_wrapped_ack, unrelated)
+        self.consumer.crash()
 
 
 def _wrap_sleep(real: Function) -> Function:

@@ -6,7 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ...errors import ConnectionForced
 from ...model.channel import Channel
@@ -15,17 +15,17 @@ from ...model.message import Message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.queues.listing import ready_entries
 from ...model.vhost import VHost
+from ..faults.case import Case
 from ..faults.faulty_socket import socket_of
 from ..faults.kill import KILLED
+from ..kit_broker import TestBroker
 from ..libraries import Source
 from ..patches.origins import UNKNOWN, Origin
+from ..processes.supervised import ApplicationProcess
 from ..watching.messages import original_of
+from .failures import Event, is_control_traffic
 from .options import Options
 from .places import Kind, Places
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
-    from ..processes.supervised import ApplicationProcess
 
 SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
 
@@ -81,7 +81,7 @@ class Application:
 
     def origin_of(self, connection: Connection) -> Origin:
         """Return the party that has opened a connection."""
-        return self.broker.faults._origins.get(connection, UNKNOWN)
+        return self.broker.faults.clients.origins.get(connection, UNKNOWN)
 
     def owns(self, connection: Connection) -> bool:
         """Return whether a connection is the application's. Those of other processes are."""
@@ -137,7 +137,34 @@ class Application:
 
     def processes(self) -> list[ApplicationProcess]:
         """Return the commands that the test kit has started on this broker."""
-        return self.broker.faults.clients.processes.copy()
+        return self.broker.faults.clients.supervisor.processes.copy()
+
+    def describe_event(self, case: Case, place: str, number: int) -> Event:
+        """Describe an event. `number` is 0 in a fixture."""
+        channel, entry, message = case.channel, case.entry, case.message
+        options = self.options
+        assert channel is not None
+        assert message is not None
+        is_excluded = options.lists("exclude_connections", case.connection) or all(
+            map(options.excludes_queue, case.queues or (case.exchange,))
+        )
+        is_reply = place in self.reply_places
+        return Event(
+            case.kind,
+            place,
+            number,
+            site=self.origin_of(case.connection).site,
+            is_excluded=is_excluded,
+            is_control=all(map(is_control_traffic, case.queues or (case.exchange,))),
+            in_fixture=not number,
+            outlives_test=self.outlives_test(case.connection),
+            is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
+            is_follow_up="x-original-queue" in message.headers or place.startswith("rpc-reply-"),
+            has_confirms=channel._confirm_mode,
+            in_transaction=channel._transaction is not None,
+            auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
+            can_crash=self.origin_of(case.connection).supervised is not None,
+        )
 
     # -- consumers
 
@@ -241,7 +268,7 @@ class Application:
         if is_clean:
             model.close_connections(closing, ConnectionForced(SHUTDOWN))
         else:
-            faults._drop_connections(closing, KILLED)
+            faults._tools.drop_connections(closing, KILLED)
 
     def _is_lost(self, vhost: VHost, kind: str, name: str, durable: bool) -> bool:
         is_declared = (vhost.name, kind, name) in self.declared

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
-from ..faults.case import Case, Kind
+from ..faults.case import Kind
 from ..faults.fault import Fault
 from ..waiting.activity import matches_any
-
-if TYPE_CHECKING:
-    from .application import Application
-    from .trial import Trial
 
 CRASH_IN_JOB, CRASH_CHILDREN = "crash-in-job", "crash-children"
 CONTROL_TRAFFIC = ("*.pidbox", "celeryev", "celeryev.*", "amq.rabbitmq.reply-to*")
@@ -62,33 +58,13 @@ class Event:
         """Whether no fault may be injected at this event."""
         return self.is_excluded or self.in_fixture or self.outlives_test
 
-    @classmethod
-    def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
-        """Describe an event. `number` is 0 in a fixture."""
-        channel, entry, message = case.channel, case.entry, case.message
-        options = application.options
-        assert channel is not None
-        assert message is not None
-        is_excluded = options.lists("exclude_connections", case.connection) or all(
-            map(options.excludes_queue, case.queues or (case.exchange,))
-        )
-        is_reply = place in application.reply_places
-        return cls(
-            case.kind,
-            place,
-            number,
-            site=application.origin_of(case.connection).site,
-            is_excluded=is_excluded,
-            is_control=all(map(is_control_traffic, case.queues or (case.exchange,))),
-            in_fixture=not number,
-            outlives_test=application.outlives_test(case.connection),
-            is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
-            is_follow_up="x-original-queue" in message.headers or place.startswith("rpc-reply-"),
-            has_confirms=channel._confirm_mode,
-            in_transaction=channel._transaction is not None,
-            auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
-            can_crash=application.origin_of(case.connection).supervised is not None,
-        )
+
+class FailingTrial(Protocol):
+    """The members of `Trial` that the actions of a failure use."""
+
+    kill_delay: float
+
+    def _restart(self) -> None: ...
 
 
 class Failure(NamedTuple):
@@ -98,7 +74,7 @@ class Failure(NamedTuple):
     kind: Kind
     text: str
     """A sentence about the failure, with placeholders for the message and its place."""
-    add_actions: Callable[[Fault, Trial], object]
+    add_actions: Callable[[Fault, FailingTrial], object]
     applies: Callable[[Event], bool] = lambda _: True
 
     @property

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Hashable
 
 from ...common.real_time import monotonic
 from ...model.queues import Entry
 from ..faults.case import Case
-from ..patches.origins import KIT_THREAD
-from ..processes.supervised import ApplicationProcess
+from ..patches.origins import KIT_THREAD, SupervisedProcess
 from .failures import Event
 
 FIRST_CHECK = 0.01
@@ -21,11 +19,11 @@ class Jobs:
 
     def __init__(self) -> None:
         self._unacked: dict[Entry, tuple[Event, float]] = {}
-        self._first_acks: dict[Hashable, threading.Event] = {}
+        self._first_acks: dict[tuple[SupervisedProcess, str], threading.Event] = {}
         """For each process and place, an event that is set at the first ack."""
-        self._with_children: set[Hashable] = set()
+        self._with_children: set[tuple[SupervisedProcess, str]] = set()
 
-    def add(self, case: Case, event: Event, process: ApplicationProcess | None) -> None:
+    def add(self, case: Case, event: Event, process: SupervisedProcess | None) -> None:
         """Record an event on a connection of the application."""
         if process is None or case.entry is None or event.is_excluded:
             return
@@ -43,7 +41,7 @@ class Jobs:
             self._first_acks[key].set()
             delivery.has_children = key in self._with_children
 
-    def _watch(self, process: ApplicationProcess, place: str) -> None:
+    def _watch(self, process: SupervisedProcess, place: str) -> None:
         """Look for a child process that exists only during the first job."""
         key, interval = (process, place), FIRST_CHECK
         while not (self._first_acks[key].wait(interval) or process.has_ended):

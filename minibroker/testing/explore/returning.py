@@ -60,7 +60,7 @@ class Returning:
             return False
         if place in self._permanent or self.has_test_ended:
             return place in self._permanent
-        owner = self._faults._owner_of(consumer.channel.connection)
+        owner = self._faults.clients.owner_of(consumer.channel.connection)
         is_stopped = owner is not None and (owner.is_stopped or owner.has_ended)
         is_done = place in self._unfinished and place in self.served
         return not (is_stopped or is_done) and application.backlog()[place] > 0
@@ -76,7 +76,7 @@ class Returning:
             return bool(set(self._permanent) - set(application.consumer_counts()))
 
     def _is_lost(self, consumer: Consumer, since: float) -> bool:
-        owner = self._faults._owner_of(consumer.channel.connection)
+        owner = self._faults.clients.owner_of(consumer.channel.connection)
         if owner.has_ended if owner else self.has_test_ended and self._error_of(consumer):
             return True
         start = max(since, self._faults._downtime.last_refusal)
@@ -87,7 +87,7 @@ class Returning:
     def _error_of(self, consumer: Consumer) -> BaseException | None:
         """Return the exception that has ended the consumer, or all threads that used its socket."""
         connection = consumer.channel.connection
-        if (owner := self._faults._owner_of(connection)) is not None:
+        if (owner := self._faults.clients.owner_of(connection)) is not None:
             return owner.exit_error if owner.has_ended else None
         threads = self._application.threads_of(connection) - {self._application.test_thread}
         if any(map(threading.Thread.is_alive, threads)):
@@ -119,7 +119,10 @@ class Returning:
         """
         found = []
         for each in [*self.watch.given_up, *self._disconnected()]:
-            owner, error = self._faults._owner_of(each.channel.connection), self._error_of(each)
+            owner, error = (
+                self._faults.clients.owner_of(each.channel.connection),
+                self._error_of(each),
+            )
             is_required = self._place_of(each) in self._permanent or bool(
                 owner and not (owner.is_stopped or owner.has_ended)
             )

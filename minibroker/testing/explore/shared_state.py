@@ -33,7 +33,7 @@ class Contents:
 
 def capture(broker: TestBroker) -> dict[str, Contents]:
     """Return the contents of each virtual host."""
-    broker.settler.read_pending()
+    broker._activity.read_pending()
     with broker._model.lock:
         return {
             name: Contents(
@@ -62,7 +62,7 @@ def for_rerun(before: dict[str, Contents], after: dict[str, Contents]) -> dict[s
 
 def restore(broker: TestBroker, state: dict[str, Contents]) -> None:
     """Restore the captured contents, except for the queues that a connection is using."""
-    broker.settler.read_pending()
+    broker._activity.read_pending()
     with broker._model.lock:
         for name, vhost in broker.vhosts.items():
             if name in state:

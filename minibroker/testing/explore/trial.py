@@ -164,7 +164,7 @@ class Trial:
             faults._watchers.append(watch)
             self._undo.append(lambda: faults._watchers.remove(watch))
             if self.point is not None:
-                fault = Fault(_AtTarget(self, self.point), faults)
+                fault = Fault(_AtTarget(self, self.point), faults._tools)
                 if self.variant is Variant.SILENT_LOSS:
                     fault.drop_message()
                 else:
@@ -193,7 +193,7 @@ class Trial:
         """End the downtime and the kit's waits for a recovery. Call with the broker's lock held."""
         assert self.application is not None
         faults = self.application.broker.faults
-        faults.reconnects.watch, faults._restarts_consumers = None, False
+        faults.reconnects.watch, faults.clients.supervisor.restarts_consumers = None, False
         faults.reconnects.clear()
         faults._downtime.end()
 
@@ -202,7 +202,7 @@ class Trial:
     def begin(self) -> None:
         """Start counting events, because the fixtures are set up and the test function starts."""
         for broker in list(self.applications):
-            broker.settler.read_pending()
+            broker._activity.read_pending()
         self.is_active = self._has_begun = True
 
     def deactivate(self) -> None:
@@ -276,7 +276,7 @@ class Trial:
         application.used.add(case.connection)
         number = self.is_active and self._counts[case.kind, place] + 1
         self._counts[case.kind, place] += self.is_active and case.count
-        event = Event.of(application, case, place, number)
+        event = application.describe_event(case, place, number)
         self._note_order(application, case, event)
         if self.control is not None:
             is_consumed = case.kind in {"delivery", "get"} and place == self.control.place
@@ -359,7 +359,7 @@ class Trial:
         if self.point is not None and self.point.failure.disconnects and not self.variant:
             self.returning.dropped.add(case.connection)
         application.broker.recorder.is_hidden = self._is_hidden
-        application.broker.faults._restarts_consumers = self.options.supervised
+        application.broker.faults.clients.supervisor.restarts_consumers = self.options.supervised
 
     @property
     def target_message(self) -> Message:

@@ -11,21 +11,17 @@ import threading
 import time
 from collections.abc import Container
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ...common.real_time import monotonic
 from ...core.local import LocalConnection
 from ...model.channel import Channel
 from ...model.queues import Consumer, Entry
+from ...model.vhost import VHost
 from ..patches.origins import KIT_THREAD
-from ..waiting.activity import Busy, Scope
+from ..waiting.activity import Activity, Busy, Scope
 from ..waiting.deadline import Deadline, is_debugged
 from .case import Case
 from .faulty_socket import socket_of
-
-if TYPE_CHECKING:
-    from ...model.vhost import VHost
-    from ..kit_broker import TestBroker
 
 GRACE = 0.5
 """Seconds of real time in which a client that settles nothing can start its handler."""
@@ -74,8 +70,8 @@ def waits_for_handler(case: Case) -> bool:
 class AfterHandlerFaults:
     """The waiting delivery faults of one broker. Call with the broker's lock held."""
 
-    def __init__(self, broker: TestBroker) -> None:
-        self._broker = broker
+    def __init__(self, activity: Activity) -> None:
+        self._activity, self._model = activity, activity.model
         self.by_consumer: dict[Consumer, AfterHandlerFault] = {}
         """At most one per consumer, because its later deliveries are not sent."""
 
@@ -124,12 +120,12 @@ class AfterHandlerFaults:
             self.by_consumer = {
                 c: each for c, each in self.by_consumer.items() if each is not fault
             }
-            self._broker.recorder.changed()
+            self._activity.recorder.changed()
             fault.case.finish(in_client_call)
 
     def _watch(self, fault: AfterHandlerFault) -> None:
         """Finish a fault whose consumer does not settle the message. Runs in its own thread."""
-        model, is_due = self._broker._model, False
+        model, is_due = self._model, False
         while True:
             with model.lock:
                 if is_due or fault.is_abandoned:
@@ -144,7 +140,7 @@ class AfterHandlerFaults:
         try:
             self._finish(fault)
         except Exception as error:  # noqa: BLE001 -- from a `Fault.call` callback; logged
-            self._broker._model.on_error(f"applying a fault at the {fault.case}", error)
+            self._model.on_error(f"applying a fault at the {fault.case}", error)
 
     def _has_reached_handler(self, fault: AfterHandlerFault) -> bool:
         waited = monotonic() - fault.progress_at
@@ -160,4 +156,4 @@ class AfterHandlerFaults:
         if fault.earlier:
             kinds |= Busy.HANDLERS
         scope = Scope(kinds, counts=lambda channel, _: channel.connection is connection)
-        return not self._broker._activity.is_busy(scope)
+        return not self._activity.is_busy(scope)

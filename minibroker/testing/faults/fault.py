@@ -4,28 +4,82 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from ...clock import Duration, parse_duration
 from ...common.advice import caller_location
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
-from ..consumers.acks import patch_acks
+from ...model.broker_model import BrokerModel
+from ...model.connection import Connection
+from ..matching import ANYTHING
 from ..watching.client_errors import ERROR_CLASSES
 from .case import CRASHED, DEFAULT_REPLY_TEXT, KINDS, Action, Case, ConfirmOutcome, Kind
-from .faulty_socket import abort_connection
-from .kill import check_kill, kill_nowait
+from .faulty_socket import ClientSockets, abort_connection
+from .reconnects import Reconnects
 from .trigger import Trigger
-
-if TYPE_CHECKING:
-    from .faults import Faults
-
+from .when_idle import WhenIdleFaults
 
 ERRORS_BY_SCOPE = {
     what: {each.reply_code: each for each in ERROR_CLASSES if issubclass(each, base)}
     for what, base in (("connection", ConnectionException), ("channel", ChannelException))
 }
 """The exception classes that close a "connection" or a "channel", by reply code."""
+
+
+@dataclass(slots=True, eq=False)
+class LoginRefusal:
+    """A pending `Faults.refuse_logins` request."""
+
+    user: object
+    """The filter for the user name."""
+    remaining: int | None
+    """The number of logins still to reject, or `None` for all."""
+    line: tuple[str, int]
+    """The file name and line number of the request."""
+
+    def __str__(self) -> str:
+        whose = "" if self.user is ANYTHING else f"user={self.user!r}"
+        return f"faults.refuse_logins({whose})"
+
+
+class BrokerCalls(NamedTuple):
+    """The operations that faults invoke, and that higher layers implement."""
+
+    kill_nowait: Callable[[bool], None]
+    restart: Callable[[], None]
+    patch_acks: Callable[[], None]
+
+
+@dataclass(slots=True, eq=False)
+class FaultTools:
+    """The objects through which the faults of one broker act. Use them with its lock held."""
+
+    model: BrokerModel
+    calls: BrokerCalls
+    clients: ClientSockets
+    reconnects: Reconnects
+    when_idle: WhenIdleFaults
+    block: Callable[[Duration], None]
+    awaited: dict[Fault | LoginRefusal, None]
+    caller: int | None = None
+    """The value of `Faults.caller`."""
+
+    def drop_connections(self, connections: Iterable[Connection], text: str) -> None:
+        """Abort connections, and expect their consumers to return."""
+        for each in self.model.stop_deliveries(list(connections)):
+            self.reconnects.add(each.channels)
+            abort_connection(each, text)
+
+
+def check_kill(model: BrokerModel, keep: bool) -> None:
+    """Raise ValueError for `keep=False` on a broker with a data directory."""
+    if model.journal is not None and not keep:
+        raise ValueError(
+            "kill(keep=False) is not supported with a data directory (data=...): close the "
+            "broker and create a new one with an empty directory"
+        )
 
 
 def error_for_code(scope: str, code: int, text: str = "") -> AMQPError:
@@ -101,17 +155,17 @@ class Fault:
 
     Args:
         trigger: Selects the events at which the fault fires.
-        faults: The collection that the fault belongs to.
+        tools: The objects that the fault's actions use.
     """
 
-    def __init__(self, trigger: Trigger, faults: Faults) -> None:
+    def __init__(self, trigger: Trigger, tools: FaultTools) -> None:
         self.trigger = trigger
         self.actions: list[Action] = []
         self.line = caller_location()
         """The file name and line number where the fault was created."""
         self.raised = ""
         """The `repr` of an exception from a `call` callback that could not reach the test."""
-        self._faults = faults
+        self._tools = tools
 
     def times(self, count: int) -> Fault:
         """Fire a fixed number of times, and then no more.
@@ -129,7 +183,7 @@ class Fault:
         """
         if count < 1:
             raise ValueError(f"times({count}): the count must be at least 1")
-        with self._faults.lock:
+        with self._tools.model.lock:
             self.trigger.remaining = count
             self.trigger.every = self.trigger.every or 1
         return self
@@ -142,8 +196,8 @@ class Fault:
         Returns:
             This fault.
         """
-        with self._faults.lock:
-            self._faults.awaited.pop(self, None)
+        with self._tools.model.lock:
+            self._tools.awaited.pop(self, None)
         return self
 
     # -- connection and broker failures
@@ -164,7 +218,7 @@ class Fault:
         error_for_code("connection", code, text)
 
         def after_event(case: Case) -> None:
-            self._faults.reconnects.add(case.connection.channels)
+            self._tools.reconnects.add(case.connection.channels)
             case.error = error_for_code("connection", code, text)
 
         return self._add_action(
@@ -187,7 +241,7 @@ class Fault:
         error_for_code("channel", code, text)
 
         def after_event(case: Case) -> None:
-            self._faults.reconnects.add(filter(None, [case.channel]))
+            self._tools.reconnects.add(filter(None, [case.channel]))
             case.error = case.error or error_for_code("channel", code, text)
 
         return self._add_action(
@@ -207,7 +261,7 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
-            self._faults.reconnects.add(case.connection.channels)
+            self._tools.reconnects.add(case.connection.channels)
             abort_connection(case.connection)
             case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
@@ -228,8 +282,8 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
-            self._faults.clients.freeze(case.connection)
-            self._faults.reconnects.add(case.connection.channels)
+            self._tools.clients.freeze(case.connection)
+            self._tools.reconnects.add(case.connection.channels)
 
         return self._add_action(Action("half_open()", after=after_event), CONNECTION_KINDS)
 
@@ -248,10 +302,10 @@ class Fault:
             ValueError: The trigger is a requeue, or `keep` is false and the broker has a data
                 directory.
         """
-        check_kill(self._faults.broker, keep)
+        check_kill(self._tools.model, keep)
 
         def after_event(case: Case) -> None:
-            kill_nowait(self._faults.broker, keep)
+            self._tools.calls.kill_nowait(keep)
             case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
         text = "kill()" if keep else "kill(keep=False)"
@@ -269,7 +323,7 @@ class Fault:
         Raises:
             ValueError: The trigger is a requeue.
         """
-        return self._restart_with(self._faults.broker.restart)
+        return self._restart_with(self._tools.calls.restart)
 
     def _restart_with(self, restart: Callable[[], None]) -> Fault:
         action = Action("restart()", _withhold_delivery, later=lambda _: restart())
@@ -289,30 +343,28 @@ class Fault:
         Raises:
             ValueError: The trigger is not an ack.
         """
-        faults = self._faults
-        patch_acks(faults.broker)
+        self._tools.calls.patch_acks()
         action = Action(
             "crash_consumer()",
             after=self._crash,
-            applies=lambda case: faults._owner_of(case.connection) is not None,
+            applies=lambda case: self._tools.clients.owner_of(case.connection) is not None,
             precondition="a consumer that broker_consumer or broker.consumers() runs",
         )
         return self._add_action(action, ("ack",))
 
     def _crash(self, case: Case) -> None:
-        faults = self._faults
-        with faults.lock:
-            if (owner := faults._owner_of(case.connection)) is not None:
+        model, owner_of = self._tools.model, self._tools.clients.owner_of
+        with model.lock:
+            if (owner := owner_of(case.connection)) is not None:
                 owner.crash()
-                connections = faults.broker._model.connections()
-                own = (each for each in connections if faults._owner_of(each) is owner)
-                faults._drop_connections(own, CRASHED)
+                own = (each for each in model.connections() if owner_of(each) is owner)
+                self._tools.drop_connections(own, CRASHED)
 
     def _crash_later(self, delay: float, only_children: bool) -> Fault:
         """Kill a consumer's processes, some seconds after a delivery to it."""
 
         def kill_children(case: Case) -> None:
-            if (process := self._faults._origins[case.connection].process) is not None:
+            if (process := self._tools.clients.origins[case.connection].process) is not None:
                 process._kill_children()
 
         text, later = (
@@ -333,7 +385,7 @@ class Fault:
             ValueError: `duration` is invalid.
         """
         parse_duration(duration)
-        action = Action(f"block({duration!r})", after=lambda _: self._faults.block(duration))
+        action = Action(f"block({duration!r})", after=lambda _: self._tools.block(duration))
         return self._add_action(action, KINDS)
 
     # -- publishes
@@ -386,8 +438,8 @@ class Fault:
         return self._add_action(action, ("publish",))
 
     def _drop_connection(self, case: Case) -> None:
-        with self._faults.lock:
-            self._faults._drop_connections([case.connection], DEFAULT_REPLY_TEXT)
+        with self._tools.model.lock:
+            self._tools.drop_connections([case.connection], DEFAULT_REPLY_TEXT)
 
     def lose_confirm(self) -> Fault:
         """Enqueue the published message, but never confirm it.
@@ -490,7 +542,7 @@ class Fault:
         Raises:
             ValueError: The trigger is not a requeue, or the broker has a data directory.
         """
-        if self._faults.broker._model.journal is not None:
+        if self._tools.model.journal is not None:
             raise ValueError(
                 "out_of_order() is not supported with a data directory (data=...), because "
                 "storage identifies each message by its position in the queue: use an "
@@ -521,16 +573,16 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
-            before, self._faults.caller = self._faults.caller, threading.get_ident()
+            before, self._tools.caller = self._tools.caller, threading.get_ident()
             try:
                 function(case)
             except Exception as error:
                 if not (isinstance(error, AMQPError) or case.connection._is_local):
                     self.raised = repr(error)  # the server would only log it
-                    self._faults.awaited[self] = None
+                    self._tools.awaited[self] = None
                 raise
             finally:
-                self._faults.caller = before
+                self._tools.caller = before
 
         name = getattr(function, "__name__", repr(function))
         return self._add_action(Action(f"call({name})", after=after_event), KINDS)
@@ -542,8 +594,8 @@ class Fault:
                 f"{action.text} does not apply to {kind} events, only to: {', '.join(kinds)}"
             )
         if action.later is not None:
-            self._faults._when_idle.prepare()
-        with self._faults.lock:
+            self._tools.when_idle.prepare()
+        with self._tools.model.lock:
             self.actions.append(action)
         return self
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from ...clock import Duration
@@ -19,23 +18,21 @@ from ...model.message import Message
 from ...model.naming import describe_connection
 from ...model.queues import BaseQueue
 from ...model.users import Users
-from ..consumers.acks import patch_acks
+from ...model.vhost import VHost
 from ..matching import ANYTHING, matches
 from ..patches.client_sockets import ClientSocket
-from ..patches.origins import UNKNOWN, ConsumerCrashed, Origin, Supervised
+from ..patches.origins import ConsumerCrashed
+from ..waiting.activity import Activity, Busy
 from ..watching.messages import original_of
 from .after_handler import AfterHandlerFaults
 from .case import CRASHED, KINDS, Case, Kind
 from .delays import DelayedConfirms, PublisherBlock
 from .downtime import Downtime
-from .fault import LOSE_PUBLISH, Fault, error_for_code
+from .fault import LOSE_PUBLISH, BrokerCalls, Fault, FaultTools, LoginRefusal, error_for_code
 from .faulty_socket import ClientSockets, Split, abort_connection, socket_of
 from .reconnects import Reconnects
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
 from .when_idle import WhenIdleFaults
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
 
 MAX_RECORDS = 10_000
 """Maximum length of the history. A fault may fire on every publish for days."""
@@ -58,22 +55,6 @@ class FaultRecord:
         return f"{format_time(self.time)}  {self.text}"
 
 
-@dataclass(slots=True, eq=False)
-class LoginRefusal:
-    """A pending `Faults.refuse_logins` request."""
-
-    user: object
-    """The filter for the user name."""
-    remaining: int | None
-    """The number of logins still to reject, or `None` for all."""
-    line: tuple[str, int]
-    """The file name and line number of the request."""
-
-    def __str__(self) -> str:
-        whose = "" if self.user is ANYTHING else f"user={self.user!r}"
-        return f"faults.refuse_logins({whose})"
-
-
 class Faults:
     """Fault injection for one test broker, available as `broker.faults`. Thread-safe.
 
@@ -82,38 +63,43 @@ class Faults:
     All times and durations use the broker's clock.
 
     Args:
-        broker: The broker to inject faults into.
+        activity: The activity of the broker's clients.
+        calls: The operations of the broker that faults invoke.
     """
 
-    def __init__(self, broker: TestBroker) -> None:
-        self.broker = broker
-        self.lock = broker._model.lock
+    def __init__(self, activity: Activity, calls: BrokerCalls) -> None:
+        self._activity, self._model = activity, activity.model
+        self.lock = self._model.lock
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
         self._downtime = Downtime()
         self.clients = ClientSockets(self._downtime.refuses)
-        self.delayed_confirms = DelayedConfirms(broker._model)
-        self.after_handler = AfterHandlerFaults(broker)
-        self._when_idle = WhenIdleFaults(broker)
+        self.delayed_confirms = DelayedConfirms(self._model)
+        self.after_handler = AfterHandlerFaults(activity)
+        self._when_idle = WhenIdleFaults(activity, self.clients)
         self.reconnects = Reconnects()
-        self._origins: WeakKeyDictionary[Connection, Origin] = WeakKeyDictionary()
-        """The origin of each connection."""
         self._client_sockets: WeakKeyDictionary[Connection, ClientSocket] = WeakKeyDictionary()
         self._watchers: list[Callable[[Case], None]] = []
         """Functions that receive every event before the triggers do."""
-        self._restarts_consumers = False
-        """Whether a background consumer that exits is started again, as by a supervisor."""
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
-        self.caller: int | None = None
-        """The ID of the thread that is running a `Fault.call` callback, if any."""
         self._happened: deque[FaultRecord] = deque(maxlen=MAX_RECORDS)
         self.count = 0
         """The number of actions recorded so far, including any no longer in `happened`."""
         self.awaited: dict[Fault | LoginRefusal, None] = {}
         """The faults that are expected to fire and have not fired yet."""
         self._refusals: list[LoginRefusal] = []
-        self._block = PublisherBlock(broker._model)
+        self._block = PublisherBlock(self._model)
+        self._tools = FaultTools(
+            self._model, calls, self.clients, self.reconnects, self._when_idle, self.block,
+            self.awaited,
+        )  # fmt: skip
+        activity.fault_reasons = self._reasons
+
+    @property
+    def caller(self) -> int | None:
+        """The ID of the thread that is running a `Fault.call` callback, if any."""
+        return self._tools.caller
 
     def _synced_lock(self) -> BrokerLock:
         """Read pending client data, then return the broker's lock.
@@ -121,7 +107,7 @@ class Faults:
         A publish or ack has no reply, so it may still be in a socket after the client's call has
         returned.
         """
-        self.broker.settler.read_pending()
+        self._activity.read_pending()
         return self.lock
 
     # -- triggers
@@ -247,7 +233,7 @@ class Faults:
     def _add(self, trigger: Trigger, text: str) -> Fault:
         trigger.filters.check(trigger.kind)
         trigger.text = text
-        fault = Fault(trigger, self)
+        fault = Fault(trigger, self._tools)
         with self._synced_lock():
             self.at[trigger.kind].append(fault)
             self.awaited[fault] = None
@@ -338,7 +324,7 @@ class Faults:
             vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
                 `vhost` filter names them.
         """
-        self.broker.settler.read_pending()
+        self._activity.read_pending()
         self._when_idle.wait()
         with self.lock:
             others = self._other_vhosts(vhost)
@@ -352,7 +338,7 @@ class Faults:
             self._block.end()
 
     def _other_vhosts(self, vhost: str | None) -> set[str]:
-        return set() if vhost is None else self.broker.vhosts.keys() - {vhost}
+        return set() if vhost is None else self._model.vhosts.keys() - {vhost}
 
     # -- history
 
@@ -399,7 +385,7 @@ class Faults:
             return f"{awaited} had no effect: it requires {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # a random fault is allowed to miss every time
-        return f"{awaited} never fired: {explain_unused(trigger, self.broker._model.vhosts)}"
+        return f"{awaited} never fired: {explain_unused(trigger, self._model.vhosts)}"
 
     def _forget(self, vhost: str | None = None) -> None:
         """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
@@ -412,7 +398,7 @@ class Faults:
 
     def _record(self, name: str, text: str, vhost: str | None = None) -> None:
         """Append a record to `happened`. Call with the broker's lock held."""
-        self._happened.append(FaultRecord(self.broker._model.now(), name, text, vhost))
+        self._happened.append(FaultRecord(self._model.now(), name, text, vhost))
         self.count += 1
 
     def __str__(self) -> str:
@@ -423,6 +409,17 @@ class Faults:
         return "\n".join(happened) or "no fault has fired"
 
     # -- hooks for channels, delivery queues and actions
+
+    def _reasons(self, kinds: Busy, vhosts: list[VHost]) -> list[str]:
+        """Describe the faults that keep clients busy. Call with the broker's lock held."""
+        found: list[str] = []
+        if Busy.UNFINISHED in kinds:
+            found += self.delayed_confirms.reasons(vhosts) + self.after_handler.reasons(vhosts)
+        if Busy.FAULTS in kinds:
+            found += self._when_idle.reasons(vhosts) + self._downtime.reasons()
+        if Busy.RECONNECTS in kinds and not self.clients.down:
+            found += self.reconnects.missing(vhosts).values()
+        return found
 
     def _is_armed(self, kind: Kind) -> bool:
         """Return whether events of this kind must be passed to `_hit`."""
@@ -466,7 +463,7 @@ class Faults:
             done = ", ".join(action.text for action in case.actions)
             text = f"fault injected at {case.kind}: {done}"
             message = case.message if case.entry is None else original_of(case.entry)
-            self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
+            self._activity.recorder.note(message, case.connection.vhost.name, "fault", text)
         if any(action.later for action in case.prepare().actions):
             self._when_idle.add(case)
         return case
@@ -484,7 +481,7 @@ class Faults:
 
         Call with the broker's lock held.
         """
-        origin = self._origins[connection] = self.clients.origin_of(connection)
+        origin = self.clients.origins[connection] = self.clients.origin_of(connection)
         if (socket := socket_of(connection)) is not None and (client := socket.client):
             self._client_sockets[connection] = client
         if origin.must_exit and connection._is_local:
@@ -494,18 +491,8 @@ class Faults:
         if connection._is_local and self._downtime.refuses(origin):
             raise ConnectionForced("the broker is restarting")
         if origin.owner is not None and self._has_action("ack", "crash_consumer"):
-            patch_acks(self.broker)  # the client may be imported later than the fault
+            self._tools.calls.patch_acks()  # the client may be imported later than the fault
         self._hit(Case("connect", connection)).finish()
-
-    def _owner_of(self, connection: Connection) -> Supervised | None:
-        """Return the background consumer or the process that opened a connection, if any."""
-        return self._origins.get(connection, UNKNOWN).supervised
-
-    def _drop_connections(self, connections: Iterable[Connection], text: str) -> None:
-        """Abort connections, and expect their consumers to return. Call with the lock held."""
-        for each in self.broker._model.stop_deliveries(list(connections)):
-            self.reconnects.add(each.channels)
-            abort_connection(each, text)
 
     def _refuses_login(self, user: str) -> bool:
         """Return whether a fault rejects this login, and count it. Call with the lock held."""
@@ -536,12 +523,12 @@ class ChosenConnections:
         error = error_for_code("connection", code, text)
         with self._faults._synced_lock():
             chosen = self._select(f"close_connection({code})")
-            self._faults.broker._model.close_connections(chosen, error)
+            self._faults._model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Drop the connections' sockets without a close handshake."""
         with self._faults._synced_lock():
-            for each in self._faults.broker._model.stop_deliveries(self._select("abort()")):
+            for each in self._faults._model.stop_deliveries(self._select("abort()")):
                 abort_connection(each)
 
     def half_open(self) -> None:
@@ -555,7 +542,7 @@ class ChosenConnections:
                 self._faults.clients.freeze(each)
 
     def _select(self, text: str) -> list[Connection]:
-        all_connections = list(self._faults.broker._model.connections())
+        all_connections = list(self._faults._model.connections())
         found = [each for each in all_connections if connection_matches(self._filter, each)]
         if not found:
             names = ", ".join(sorted(map(describe_connection, all_connections))) or "none"

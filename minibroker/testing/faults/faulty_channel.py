@@ -19,6 +19,7 @@ from ...model.events import ChannelClosed, Confirmed
 from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.settlement import Settlement
+from ...wire.fields import Table
 from ..watching import RecordingObserver, records_errors
 from ..watching.messages import original_of
 from .after_handler import waits_for_handler
@@ -59,6 +60,7 @@ class FaultyChannel(Channel):
     """
 
     __slots__ = (
+        "check_plugins",
         "confirm_faults",
         "duplicate_tags",
         "faults",
@@ -69,7 +71,8 @@ class FaultyChannel(Channel):
     )
 
     def __init__(self, connection: Connection, number: int) -> None:
-        self.faults = cast("FaultyDeliveryQueue", connection.delivery_queue).faults
+        outgoing = cast("FaultyDeliveryQueue", connection.delivery_queue)
+        self.faults, self.check_plugins = outgoing.faults, outgoing.check_plugins
         self.observer = cast("RecordingObserver", connection.vhost.observer)
         self.recorder = self.observer.recorder
         self.confirm_faults: dict[int, Case] = {}
@@ -253,7 +256,7 @@ class FaultyChannel(Channel):
         if not self.faults._hit(case).dropped:
             settle()
         case.finish()
-        if (owner := self.faults._owner_of(self.connection)) is not None:
+        if (owner := self.faults.clients.owner_of(self.connection)) is not None:
             owner.on_acks(count)
 
     def _ack(self, tag: int, multiple: bool) -> None:
@@ -311,7 +314,7 @@ class FaultyChannel(Channel):
         """Declare an exchange, checking for required plugins, and apply `declare` faults."""
         with self.lock:
             if not fields.get("passive"):
-                self.faults.broker._check_plugins(type, fields.get("arguments") or {})
+                self.check_plugins(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
             self.recorder.mark_declared(self.vhost.name, "exchange", name)
             passive = bool(fields.get("passive"))
@@ -337,9 +340,11 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
     later still; see `after_handler`.
     """
 
-    def __init__(self, faults: Faults, connection: Connection) -> None:
+    def __init__(
+        self, connection: Connection, faults: Faults, check_plugins: Callable[[str, Table], None]
+    ) -> None:
         super().__init__()
-        self.faults = faults
+        self.faults, self.check_plugins = faults, check_plugins
         self._recorder = cast("RecordingObserver", connection.vhost.observer).recorder
         self._pending_cases: dict[Entry, Case] = {}
         """The faults to finish for deliveries that have not been popped yet."""

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import count
-from typing import TYPE_CHECKING, Any, cast
-from weakref import WeakSet
+from typing import Any, cast
+from weakref import WeakKeyDictionary, WeakSet
 
 from ...errors import AccessRefused, ConnectionForced
 from ...model.connection import Connection
@@ -21,12 +21,10 @@ from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
 from ..patches.installer import release
-from ..patches.origins import UNKNOWN, Origin, current_origin
+from ..patches.origins import UNKNOWN, Origin, Supervised, current_origin
+from ..processes.supervised import Supervisor
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
-
-if TYPE_CHECKING:
-    from ..processes.supervised import ApplicationProcess
 
 MAX_RANDOM_PIECE = 40
 """Maximum size of a piece, in bytes, when writes are split at random."""
@@ -218,7 +216,7 @@ class FaultySocket(_Socket):
     @cached_property
     def _external_origin(self) -> Origin:
         own, peer = self.protocol.peer.own_address, self.protocol.peer.address
-        for process in self._clients.processes.copy():
+        for process in self._clients.supervisor.processes.copy():
             if own and peer and process._claims(Ports(peer[1], own[1])):
                 return process._origin
         return self._clients.default_origin
@@ -303,10 +301,11 @@ class ClientSockets:
         self._half_open: WeakSet[FaultySocket] = WeakSet()
         self.by_port: dict[int, dict[int, ClientSocket]] = {}
         """The clients in this process, by the server's port and by their own."""
-        self.processes: list[ApplicationProcess] = []
-        """The applications that the test kit has started in other processes."""
+        self.supervisor = Supervisor()
+        self.origins: WeakKeyDictionary[Connection, Origin] = WeakKeyDictionary()
+        """The origin of each connection."""
         self.default_origin = UNKNOWN
-        """The origin of the connections that no thread and no item of `processes` accounts for."""
+        """The origin of the connections that no thread and no supervised process accounts for."""
 
     def origin_of(self, connection: Connection) -> Origin:
         """Return the origin of a connection that is being opened."""
@@ -314,6 +313,10 @@ class ClientSockets:
             return socket.origin
         origin = current_origin() if connection._is_local else UNKNOWN
         return self.default_origin if origin is UNKNOWN else origin
+
+    def owner_of(self, connection: Connection) -> Supervised | None:
+        """Return the background consumer or the process that opened a connection, if any."""
+        return self.origins.get(connection, UNKNOWN).supervised
 
     def watch(self, ports: Iterable[int]) -> None:
         """Record this process's connections to these ports."""

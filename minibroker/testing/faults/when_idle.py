@@ -9,19 +9,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Container
-from typing import TYPE_CHECKING
 
 from ...model.connection import Connection
 from ...model.vhost import VHost
 from ..patches.origins import KIT_THREAD
-from ..waiting.activity import Busy, Scope
+from ..waiting.activity import Activity, Busy, Scope
 from ..waiting.deadline import Deadline
 from ..waiting.threads import StackPosition, busy_positions
 from ..waiting.unread_bytes import external_connections
 from .case import Case
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
+from .faulty_socket import ClientSockets
 
 MAX_DELAY = 2.0
 """Seconds of real time after which a fault takes effect even though clients are still busy."""
@@ -32,15 +29,15 @@ EXTERNAL_DELAY = 0.25
 class WhenIdleFaults:
     """The faults of one broker that are waiting for idle clients. Thread-safe."""
 
-    def __init__(self, broker: TestBroker) -> None:
-        self._broker = broker
+    def __init__(self, activity: Activity, clients: ClientSockets) -> None:
+        self._activity, self._model, self._clients = activity, activity.model, clients
         self.pending: dict[Case, threading.Thread] = {}
         self._is_closed = False
         self._unrelated: set[StackPosition] = set()
 
     def prepare(self) -> None:
         """Note the threads that already sleep in user code, so that no fault waits for them."""
-        if not self._broker._activity.held(Scope(Busy.UNACKED)):
+        if not self._activity.held(Scope(Busy.UNACKED)):
             self._unrelated = busy_positions()
 
     def add(self, case: Case) -> None:
@@ -66,8 +63,8 @@ class WhenIdleFaults:
 
     def wait(self) -> None:
         """Block until the pending faults have taken effect, unless the caller holds the lock."""
-        if self.pending and not self._broker.settler.holds_lock():
-            with self._broker._model.lock:  # a thread is added and started with the lock held
+        if self.pending and not self._activity.holds_lock():
+            with self._model.lock:  # a thread is added and started with the lock held
                 threads = list(self.pending.values())
             for thread in threads:
                 if thread is not threading.current_thread():
@@ -79,21 +76,20 @@ class WhenIdleFaults:
         self.wait()
 
     def _run(self, case: Case) -> None:
-        broker = self._broker
         try:
             self._wait_for_clients(case)
-            if not (self._is_closed or broker.killed):
+            if not (self._is_closed or self._clients.down):
                 self._apply(case)
         except Exception as error:  # noqa: BLE001 -- logged, because there is no caller
-            broker._model.on_error(f"applying a fault at the {case}", error)
+            self._model.on_error(f"applying a fault at the {case}", error)
         finally:
-            with broker._model.lock:
+            with self._model.lock:
                 del self.pending[case]
-                broker.recorder.changed()
+                self._activity.recorder.changed()
 
     def _apply(self, case: Case) -> None:
         if case.kind == "delivery" and case.dropped:  # it is never popped, which would do this
-            with self._broker._model.lock:
+            with self._model.lock:
                 case.finish()
         for action in case.actions:
             if action.later is not None:
@@ -101,7 +97,7 @@ class WhenIdleFaults:
 
     def _wait_for_clients(self, case: Case) -> None:
         delay = next((each.delay for each in case.actions if each.delay is not None), None)
-        if delay is None and external_connections(self._broker._hosted):
+        if delay is None and external_connections(self._activity.servers):
             delay = EXTERNAL_DELAY
         deadline = Deadline(MAX_DELAY if delay is None else delay)
         scope = Scope(
@@ -111,5 +107,5 @@ class WhenIdleFaults:
             idle_positions=self._unrelated,
         )
         while not self._is_closed and deadline.pause():
-            if delay is None and not self._broker._activity.is_busy(scope):
+            if delay is None and not self._activity.is_busy(scope):
                 return

@@ -16,13 +16,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
 from types import FrameType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from .installer import Function, Patch, install, release, uvloop_class
-
-if TYPE_CHECKING:
-    from ..processes.supervised import ApplicationProcess
 
 KIT_THREAD = "minibroker-fault"
 """The name of the threads that apply faults."""
@@ -82,6 +79,16 @@ class Supervised(Protocol):
         """End the consumer, and start it again. Does not block."""
 
 
+class SupervisedProcess(Supervised, Protocol):
+    """An application in processes of its own: a `processes.supervised.ApplicationProcess`."""
+
+    start_up_seconds: float
+
+    def _may_have_children(self) -> bool: ...
+
+    def _kill_children(self) -> bool: ...
+
+
 class Owner(Supervised, Protocol):
     """One run of a background consumer, to which its threads, tasks and connections belong."""
 
@@ -122,7 +129,7 @@ class Origin(NamedTuple):
     site: str = ""
     """The name of the responsible function, with its module, or the command of `process`."""
     lifetime: Lifetime | None = None
-    process: ApplicationProcess | None = None
+    process: SupervisedProcess | None = None
 
     @property
     def supervised(self) -> Supervised | None:

@@ -6,8 +6,8 @@ import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import TYPE_CHECKING
 
 from ...common.real_time import monotonic
 from ...processes.addresses import Subscriptions
@@ -18,11 +18,17 @@ from ...processes.table import Process
 from ..patches.origins import KIT_THREAD, Origin, current_origin
 from ..waiting.deadline import Deadline
 
-if TYPE_CHECKING:
-    from ..faults import Faults
-
 RESTART_DELAY = 0.02
 """Seconds before an application is started again, so that a crash loop does not spin."""
+
+
+@dataclass(slots=True)
+class Supervisor:
+    """The applications that the test kit runs on one broker."""
+
+    processes: list[ApplicationProcess] = field(default_factory=list)
+    restarts_consumers: bool = False
+    """Whether a process or a background consumer that exits is started again."""
 
 
 class ApplicationProcess:
@@ -38,10 +44,10 @@ class ApplicationProcess:
         command: Command,
         readiness: Readiness | None,
         subscriptions: Callable[[], Subscriptions],
-        faults: Faults | None,
+        supervisor: Supervisor,
     ) -> None:
         self._command, self._readiness = command, readiness
-        self._subscriptions, self._faults = subscriptions, faults
+        self._subscriptions, self._supervisor = subscriptions, supervisor
         self._origin = Origin(None, False, _site_of(command), current_origin().lifetime, self)
         self._lock = threading.RLock()
         """Held while the processes are replaced. Do not acquire it with the broker's lock held."""
@@ -134,8 +140,8 @@ class ApplicationProcess:
 
     def _start(self) -> None:
         """Start the command, and wait until it is ready. Raises `OSError` or `NotReady`."""
-        if self._faults is not None and self not in self._faults.clients.processes:
-            self._faults.clients.processes.append(self)
+        if self not in self._supervisor.processes:
+            self._supervisor.processes.append(self)
         began = monotonic()
         with self._lock:
             self.is_stopped, self._is_exit_expected, self._exit_status = False, True, None
@@ -156,8 +162,7 @@ class ApplicationProcess:
             if self.is_stopped or group is not self._group:
                 return
             group.stop(0)
-            is_restarted = self._faults is not None and self._faults._restarts_consumers
-            if self._is_crashed or self._is_supervised or is_restarted:
+            if self._is_crashed or self._is_supervised or self._supervisor.restarts_consumers:
                 Deadline(None).pause(RESTART_DELAY)
                 with suppress(OSError):  # its program has been deleted
                     self._launch()
@@ -183,8 +188,8 @@ class ApplicationProcess:
         try:
             self.stop()
         finally:
-            if self._faults is not None and self in self._faults.clients.processes:
-                self._faults.clients.processes.remove(self)
+            if self in self._supervisor.processes:
+                self._supervisor.processes.remove(self)
             self._command.close()
 
     # -- connections and child processes
@@ -217,7 +222,7 @@ class ApplicationProcess:
             self._group.kill(children)
         return bool(children)
 
-    # -- `origins.Supervised`
+    # -- `origins.SupervisedProcess`
 
     @property
     def has_ended(self) -> bool:

@@ -11,13 +11,13 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
+from ...clock import ManualClock
 from ...common.advice import caller_location, warn_at
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
-from ..waiting.activity import Busy, Scope
+from ..waiting.activity import Activity, Busy, Scope
 from ..waiting.deadline import Deadline
 from ..waiting.threads import (
     IDLE_IS_EXACT,
@@ -28,10 +28,7 @@ from ..waiting.threads import (
     wait_until_idle,
 )
 from ..waiting.unread_bytes import unread_by_clients
-from .settler import blocked_loop_hint
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
+from .settler import Settler, blocked_loop_hint
 
 BUSY_THREAD_TIMEOUT = 0.25
 """Seconds that one `advance` waits for busy threads when no delivery is unacked."""
@@ -50,9 +47,9 @@ WARNING_STACKLEVEL = 6
 class ClockWaits:
     """Hooks that make a broker's `ManualClock` wait before it advances and after each step."""
 
-    def __init__(self, broker: TestBroker) -> None:
-        self._broker = broker
-        self._settler, self._activity = broker.settler, broker._activity
+    def __init__(self, clock: ManualClock, activity: Activity, settler: Settler) -> None:
+        self._clock, self._activity, self._settler = clock, activity, settler
+        self._recorder = activity.recorder
         self._handled_count: int | None = None
         """The value of `Recorder.sent_to_clients` when all clients had last caught up."""
         self._busy_timeout = BUSY_THREAD_TIMEOUT
@@ -70,13 +67,13 @@ class ClockWaits:
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         self._external_timeout: float | None = None
         self._warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
-        broker.clock._before_advance.append(self._before_advance)
-        broker.clock._settle_hooks.append(self._after_step)
-        broker.clock._time_listeners.append(self._warn_about_blocked_loop)
+        clock._before_advance.append(self._before_advance)
+        clock._settle_hooks.append(self._after_step)
+        clock._time_listeners.append(self._warn_about_blocked_loop)
 
     def close(self) -> None:
         """Remove the hooks from the clock. Calling this again has no effect."""
-        clock = self._broker.clock
+        clock = self._clock
         with suppress(ValueError):
             clock._before_advance.remove(self._before_advance)
             clock._settle_hooks.remove(self._after_step)
@@ -94,7 +91,7 @@ class ClockWaits:
 
     def _before_advance(self) -> None:
         """Read pending client data before the clock advances, and note whether clients are idle."""
-        if self._settler.holds_lock():
+        if self._activity.holds_lock():
             return
         idle = self._settler.catch_up()
         idle = not self._settler.wait_for_faults() and idle
@@ -104,33 +101,30 @@ class ClockWaits:
             self._idle_positions = busy_positions()
         is_busy = not idle or self._is_busy(IN_PROGRESS | Busy.CALLBACKS)
         if not (is_busy or self._resumes(Deadline(DRIVE_TIMEOUT), held)):
-            self._handled_count = self._broker.recorder.sent_to_clients
+            self._handled_count = self._recorder.sent_to_clients
 
     def _after_step(self) -> bool:
         """Wait until clients have processed their deliveries and events. Return whether there were
         any.
         """
-        if (
-            self._handled_count == self._broker.recorder.sent_to_clients
-            or self._settler.holds_lock()
-        ):
+        if self._handled_count == self._recorder.sent_to_clients or self._activity.holds_lock():
             return False
         self._wait()
         if self._settler.wait_for_faults():
             self._wait()
-        self._handled_count = self._broker.recorder.sent_to_clients
+        self._handled_count = self._recorder.sent_to_clients
         return True
 
     def _warn_about_blocked_loop(self, _: int) -> None:
         """Warn if the clock advanced while it was blocking the event loop of a consumer."""
-        sent = self._broker.recorder.sent_to_clients
+        sent = self._recorder.sent_to_clients
         if self._checked_count == sent:
             return
         self._checked_count = sent
         hint = blocked_loop_hint("advance()", "advance_async()")
         if not hint:
             return
-        unread = unread_by_clients(self._broker._hosted)
+        unread = unread_by_clients(self._activity.servers)
         task_pending = has_unstarted_task()  # a task may be about to process data that was read
         held = [each for each in self._held() if task_pending or each.connection in unread]
         if held:
@@ -146,7 +140,7 @@ class ClockWaits:
         began = monotonic()
         while True:
             if not IDLE_IS_EXACT:  # the server's thread may seem idle before it has written
-                self._settler.read_pending()
+                self._activity.read_pending()
             idle = wait_until_idle(self._busy_timeout, self._initial_delay)
             self._initial_delay = min(
                 INITIAL_DELAY_FACTOR * (monotonic() - began), MAX_INITIAL_DELAY
@@ -225,7 +219,7 @@ class ClockWaits:
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""
-        drive, recorder = self._broker.clock._drive, self._broker.recorder
+        drive, recorder = self._clock._drive, self._recorder
         if drive is None:
             return False
         before = last = recorder.changes

@@ -9,28 +9,24 @@ import asyncio
 import threading
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
+from ...broker.broker import Broker
 from ...clock import ManualClock
 from ...common.advice import caller_location, warn_at
 from ...history.trail import format_time
 from ...model.vhost import VHost
+from ..faults import Faults
 from ..formatting import MAX_RECENT, requeued_text, section
-from ..waiting.activity import KEEPS_CHANGING, THREAD_TIMEOUT, Busy, Scope
+from ..waiting.activity import KEEPS_CHANGING, THREAD_TIMEOUT, Activity, Busy, Scope
 from ..waiting.deadline import Deadline
 from ..waiting.greenlets import greenlets
-from ..waiting.in_transit import wait_until_arrived
 from ..waiting.threads import has_no_other_threads, running_loop, wait_until_idle
 from ..waiting.unread_bytes import (
     QUIET_ITERATIONS,
     external_connections,
-    read_pending,
     wait_until_read,
 )
 from ..watching.messages import MessageView
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
 
 POLL_INTERVAL = 0.02
 """Seconds until the next check, unless the broker's state changes first."""
@@ -83,12 +79,14 @@ def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
 class Settler:
     """Waits for the clients of one broker. Thread-safe."""
 
-    def __init__(self, broker: TestBroker) -> None:
-        self.broker = broker
-        self._activity = broker._activity
+    def __init__(
+        self, broker: Broker, activity: Activity, faults: Faults, is_strict: Callable[[], bool]
+    ) -> None:
+        self._broker, self._activity, self._faults = broker, activity, faults
+        self._recorder, self._is_strict = activity.recorder, is_strict
         self._busy_timeout = THREAD_TIMEOUT
         """Seconds that a query waits for busy threads. It is halved each time that it expires."""
-        self._changed = broker.recorder.activity
+        self._changed = self._recorder.activity
 
     def catch_up(self) -> bool:
         """Wait until the broker has received the data that clients are sending.
@@ -101,27 +99,27 @@ class Settler:
         Returns:
             Whether all other threads are idle and nothing new was read.
         """
-        if self.holds_lock():
+        if self._activity.holds_lock():
             return False
-        advancing = getattr(self.broker.clock, "_advancing_thread", None)
+        advancing = getattr(self._broker.clock, "_advancing_thread", None)
         if advancing not in {None, threading.get_ident()}:
             idle = False  # the thread that advances the clock is waiting for this one
         else:
             idle = has_no_other_threads() or wait_until_idle(self._busy_timeout)
             self._busy_timeout = THREAD_TIMEOUT if idle else self._busy_timeout / 2
-        changes, hosted = self.broker.recorder.changes, self.broker._hosted
+        changes, hosted = self._recorder.changes, self._activity.servers
         # With all threads idle, split data has fully arrived, unless its sender is another process.
         wait_until_read(
             hosted, quiet=1 if idle and not external_connections(hosted) else QUIET_ITERATIONS
         )
-        self._read_late_data()
-        return idle and self.broker.recorder.changes == changes
+        self._activity.read_late_data()
+        return idle and self._recorder.changes == changes
 
     def wait_for_faults(self) -> bool:
         """Block until pending faults and any recovery are over. Return whether there were any."""
-        faults = self.broker.faults
+        faults = self._faults
         watch = faults.reconnects.watch
-        if not (faults._when_idle.pending or watch) or self.holds_lock():
+        if not (faults._when_idle.pending or watch) or self._activity.holds_lock():
             return False
         waited = bool(faults._when_idle.pending) or self.is_recovering()
         faults._when_idle.wait()
@@ -141,39 +139,16 @@ class Settler:
 
     def is_recovering(self) -> bool:
         """Return whether an explored fault is causing a delay that the test cannot expect."""
-        is_explored = self.broker.faults.reconnects.watch is not None
+        is_explored = self._faults.reconnects.watch is not None
         scope = Scope(Busy.FAULTS | Busy.RECONNECTS)
         return is_explored and any(self._activity.in_broker(scope))
 
     def _extended(self, deadline: Deadline) -> Deadline:
         """Return a new deadline during a recovery, so that it does not count toward a timeout."""
-        watch = self.broker.faults.reconnects.watch
+        watch = self._faults.reconnects.watch
         if watch is None or not (self.is_recovering() or watch.is_starting()):
             return deadline
         return max(Deadline(deadline.seconds), Deadline(None), key=lambda each: each.seconds)
-
-    def read_pending(self) -> None:
-        """Let the servers read the data that clients have already sent, without waiting for
-        threads.
-        """
-        if self.broker._hosted and not self.holds_lock():
-            read_pending(self.broker._hosted)
-            self._read_late_data()
-
-    def _read_late_data(self) -> None:
-        """Let the servers read the data that was still on its way to their sockets."""
-        this = threading.current_thread()
-        servers = [each for each in self.broker._hosted if each._thread is not this]
-        if wait_until_arrived(servers):
-            read_pending(servers)
-
-    def holds_lock(self) -> bool:
-        """Return whether the calling thread holds the broker's lock."""
-        try:
-            self._changed.notify(0)  # raises unless this thread holds the lock
-        except RuntimeError:
-            return False
-        return True
 
     def settle(
         self, request: SettleRequest, timeout: float | None, drive: Callable[[], object] | None
@@ -190,7 +165,7 @@ class Settler:
                 return
             if drive is not None:
                 drive()
-            elif self.broker.faults._when_idle.pending or self._activity.has_deliveries(scope):
+            elif self._faults._when_idle.pending or self._activity.has_deliveries(scope):
                 self.wait_for_change(min(left, POLL_INTERVAL))
             else:
                 self.wait_for_change()
@@ -214,20 +189,20 @@ class Settler:
         """Let the auto-ack consumers in this event loop start their callbacks, and check again."""
         if not self._activity.may_run_callbacks(scope):
             return True
-        before = self.broker.recorder.changes
+        before = self._recorder.changes
         for _ in range(DISPATCH_ITERATIONS):
             await asyncio.sleep(0)
-        return self._is_settled(request, scope) and self.broker.recorder.changes == before
+        return self._is_settled(request, scope) and self._recorder.changes == before
 
     def _scope_of(self, request: SettleRequest) -> Scope:
         kinds = IN_FLIGHT | Busy.CALLBACKS
-        if request.wait_for_reconnect or self.broker.faults.reconnects.watch is not None:
+        if request.wait_for_reconnect or self._faults.reconnects.watch is not None:
             kinds |= Busy.RECONNECTS
         return Scope(kinds, request.vhosts)
 
     def _is_settled(self, request: SettleRequest, scope: Scope) -> bool:
-        if isinstance(self.broker.clock, ManualClock):
-            self.broker.clock._run_due_now()
+        if isinstance(self._broker.clock, ManualClock):
+            self._broker.clock._run_due_now()
         return not (self._unconsumed(request) or self._activity.is_busy(scope))
 
     def _unconsumed(self, request: SettleRequest) -> list[str]:
@@ -243,13 +218,13 @@ class Settler:
     def _on_timeout(self, request: SettleRequest, scope: Scope, deadline: Deadline) -> None:
         """Raise `NotSettled`, or only warn about disconnected consumers and running callbacks."""
         __tracebackhide__ = True
-        reconnects = self.broker.faults.reconnects
+        reconnects = self._faults.reconnects
         with self._changed:
-            is_awaited = Busy.RECONNECTS in scope.kinds and not self.broker.killed
+            is_awaited = Busy.RECONNECTS in scope.kinds and not self._faults.clients.down
             missing = reconnects.missing(request.vhosts()) if is_awaited else {}
         hints = "" if scope.in_own_loop else blocked_loop_hint(), RECONNECT_HINT * bool(missing)
         error = self._not_settled(request, scope, deadline, "\n".join(filter(None, hints)))
-        if missing and self.broker.strict:
+        if missing and self._is_strict():
             raise error
         if not self._is_settled(request, replace(scope, kinds=IN_FLIGHT)):
             raise error
@@ -291,16 +266,16 @@ class Settler:
         vhosts = request.vhosts()
         reasons = [*self._activity.reasons(scope), *self._unconsumed(request)] or [KEEPS_CHANGING]
         lines: list[str] = []
-        due = self.broker._next_deadline()
+        due = self._broker._next_deadline()
         if due is not None:
-            now = format_time(self.broker.clock.now())
+            now = format_time(self._broker.clock.now())
             lines.append(f"next deadline: {format_time(due)}; current clock time: {now}")
         with self._changed:
             lines += self.celery_hint(vhosts)
-            message, times = self.broker.recorder.most_requeued([vhost.name for vhost in vhosts])
+            message, times = self._recorder.most_requeued([vhost.name for vhost in vhosts])
         if message is not None and times > 1:
             lines.append(f"most often requeued: {MessageView(message)}{requeued_text(times)}")
-        lines += section("injected faults", self.broker.faults.happened[-MAX_RECENT:])
+        lines += section("injected faults", self._faults.happened[-MAX_RECENT:])
         return not_settled(deadline, reasons, *lines, hint)
 
 

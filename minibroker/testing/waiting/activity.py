@@ -6,6 +6,7 @@ how long to wait.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
@@ -13,15 +14,22 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from fnmatch import fnmatchcase
 from types import FrameType
-from typing import TYPE_CHECKING
 
+from ...model.broker_model import BrokerModel
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...model.queues import Entry
 from ...model.vhost import VHost
+from ...server import HostedServer
+from ..watching import Recorder
 from .in_flight import describe_unacked, describe_unfinished, undrained
-from .in_transit import in_transit_to_servers, is_in_transit_to_clients, received_by_clients
+from .in_transit import (
+    in_transit_to_servers,
+    is_in_transit_to_clients,
+    received_by_clients,
+    wait_until_arrived,
+)
 from .threads import (
     StackPosition,
     busy_positions,
@@ -30,10 +38,7 @@ from .threads import (
     running_callbacks,
     wait_until_idle,
 )
-from .unread_bytes import external_connections, unread_by, unread_by_clients
-
-if TYPE_CHECKING:
-    from ..kit_broker import TestBroker
+from .unread_bytes import external_connections, read_pending, unread_by, unread_by_clients
 
 THREAD_TIMEOUT = 0.05
 """Seconds for the other threads to become idle within one check."""
@@ -102,9 +107,12 @@ class Activity:
     Do not hold the broker's lock while checking threads or sockets.
     """
 
-    def __init__(self, broker: TestBroker) -> None:
-        self._broker = broker
-        self._lock = broker._model.lock
+    def __init__(self, model: BrokerModel, recorder: Recorder, servers: list[HostedServer]) -> None:
+        self.model, self.recorder, self._lock = model, recorder, model.lock
+        self.servers = servers
+        """The broker's own list, which grows when a server starts."""
+        self.fault_reasons: Callable[[Busy, list[VHost]], list[str]] = lambda _kinds, _vhosts: []
+        """Returns the reasons that are due to faults. It is called with the lock held."""
         self.ignored_queues: dict[str, tuple[str, ...]] = {}
         """The patterns from `ignore_unacked`, by virtual host."""
         self._parked: list[Callable[[Entry], bool]] = []
@@ -149,8 +157,8 @@ class Activity:
 
     def _progress(self, scope: Scope) -> tuple[int, int]:
         # The data that a client has read may have hidden more data in transit.
-        reads = Busy.SENT_TO_CLIENTS in scope.kinds and received_by_clients(self._broker._hosted)
-        return self._broker.recorder.changes, reads
+        reads = Busy.SENT_TO_CLIENTS in scope.kinds and received_by_clients(self.servers)
+        return self.recorder.changes, reads
 
     def _in_threads(self, scope: Scope) -> Iterator[str]:
         if Busy.THREADS in scope.kinds and not wait_until_idle(scope.thread_timeout):
@@ -160,7 +168,7 @@ class Activity:
 
     def in_broker(self, scope: Scope) -> list[str]:
         """Return the reasons that require no check of threads or sockets."""
-        faults, kinds = self._broker.faults, scope.kinds
+        kinds = scope.kinds
         found: list[str] = []
         with self._lock:
             vhosts = self._vhosts(scope)
@@ -168,18 +176,13 @@ class Activity:
                 found += self.describe_unacked(self.held(scope))
             if Busy.UNFINISHED in kinds:
                 found += (each for vhost in vhosts for each in describe_unfinished(vhost))
-                found += faults.delayed_confirms.reasons(vhosts)
-                found += faults.after_handler.reasons(vhosts)
-            if Busy.FAULTS in kinds:
-                found += faults._when_idle.reasons(vhosts) + faults._downtime.reasons()
-            if Busy.RECONNECTS in kinds and not self._broker.killed:
-                found += faults.reconnects.missing(vhosts).values()
+            found += self.fault_reasons(kinds, vhosts)
         if Busy.TASKS in kinds:
             found += (each for tasks in self._tasks for each in tasks())
         return found
 
     def _in_clients(self, scope: Scope) -> Iterator[str]:
-        kinds, hosted = scope.kinds, self._broker._hosted
+        kinds, hosted = scope.kinds, self.servers
         if Busy.OTHER_PROCESSES in kinds:
             yield from self.describe_unacked(self.held_by_other_processes(scope))
         has_callbacks = Busy.CALLBACKS in kinds and self.may_run_callbacks(scope)
@@ -194,12 +197,12 @@ class Activity:
 
     def _in_sockets(self, scope: Scope) -> Iterator[str]:
         if Busy.SENT_TO_BROKER in scope.kinds:
-            yield from in_transit_to_servers(self._broker._hosted)
+            yield from in_transit_to_servers(self.servers)
         if Busy.UNREAD_BY_BROKER in scope.kinds:
-            yield from unread_by(self._broker._hosted)
+            yield from unread_by(self.servers)
 
     def _unread_by_clients(self, scope: Scope) -> list[str]:
-        unread = unread_by_clients(self._broker._hosted)
+        unread = unread_by_clients(self.servers)
         with self._lock:
             return [
                 f"{describe_connection(each)} has not read its data yet"
@@ -212,10 +215,35 @@ class Activity:
         is_sleeping = bool(busy_positions() - scope.idle_positions)
         return is_sleeping or not wait_until_idle(scope.thread_timeout)
 
+    # -- pending client data
+
+    def read_pending(self) -> None:
+        """Let the servers read the data that clients have already sent, without waiting for
+        threads.
+        """
+        if self.servers and not self.holds_lock():
+            read_pending(self.servers)
+            self.read_late_data()
+
+    def read_late_data(self) -> None:
+        """Let the servers read the data that was still on its way to their sockets."""
+        this = threading.current_thread()
+        servers = [each for each in self.servers if each._thread is not this]
+        if wait_until_arrived(servers):
+            read_pending(servers)
+
+    def holds_lock(self) -> bool:
+        """Return whether the calling thread holds the broker's lock."""
+        try:
+            self.recorder.activity.notify(0)  # raises unless this thread holds the lock
+        except RuntimeError:
+            return False
+        return True
+
     # -- deliveries
 
     def _vhosts(self, scope: Scope) -> list[VHost]:
-        return list(self._broker.vhosts.values()) if scope.vhosts is None else scope.vhosts()
+        return list(self.model.vhosts.values()) if scope.vhosts is None else scope.vhosts()
 
     def _connections(self, scope: Scope) -> Iterator[Connection]:
         return (each for vhost in self._vhosts(scope) for each in vhost.connections)
@@ -243,7 +271,7 @@ class Activity:
     def held_by_other_processes(self, scope: Scope) -> dict[Channel, Entry]:
         """Return the items of `held` whose clients are in other processes."""
         held = self.held(scope)
-        outside = external_connections(self._broker._hosted) if held else ()
+        outside = external_connections(self.servers) if held else ()
         return {each: entry for each, entry in held.items() if each.connection in outside}
 
     def describe_unacked(self, channels: Iterable[Channel]) -> list[str]:
@@ -267,7 +295,7 @@ class Activity:
         with self._lock:
             return any(
                 consumer.no_ack
-                and (each.vhost.name, consumer.queue.name) in self._broker.recorder.read
+                and (each.vhost.name, consumer.queue.name) in self.recorder.read
                 and not matches_any(
                     consumer.queue.name, self.ignored_queues.get(each.vhost.name, ())
                 )

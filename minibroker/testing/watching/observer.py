@@ -8,26 +8,15 @@ of its message, which is created if the test kit has not seen that message.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
-from ...history.builder import TrailBuilder
 from ...history.observers import HistoryObserver, HistoryQueueObserver
 from ...model.channel import Channel
 from ...model.message import Message
 from ...model.observers import QueueObserver
 from ...model.queues import BaseQueue, Entry, Stream
 from ...model.settlement import Settlement
-from .messages import DeadMessage, PublishedMessage, entries_in_memory, entry_key, original_of
-
-if TYPE_CHECKING:
-    from .recorder import Recorder
-
-
-class ViewBuilder(TrailBuilder):
-    """A builder whose records are the message views that tests receive."""
-
-    publish_type = PublishedMessage
-    death_type = DeadMessage
+from .messages import entries_in_memory, entry_key, original_of
+from .recorder import Recorder
 
 
 class RecordingObserver(HistoryObserver):

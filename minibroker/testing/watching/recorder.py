@@ -20,11 +20,17 @@ from ...model.queues import Entry
 from ...model.queues.listing import ready_entries
 from .client_errors import ErrorLog
 from .messages import DeadMessage, EntryKey, MessageView, PublishedMessage, entry_key, original_of
-from .observer import RecordingObserver, ViewBuilder
 
 View = TypeVar("View", bound=MessageView)
 LIMIT = 100_000
 MAX_BYTES = 512 << 20
+
+
+class ViewBuilder(TrailBuilder):
+    """A builder whose records are the message views that tests receive."""
+
+    publish_type = PublishedMessage
+    death_type = DeadMessage
 
 
 class Recorder(MessageHistory):
@@ -33,7 +39,13 @@ class Recorder(MessageHistory):
     Not thread-safe; use it with the broker's lock held.
     """
 
-    def __init__(self, now: Callable[[], int], lock: threading.RLock) -> None:
+    def __init__(
+        self,
+        now: Callable[[], int],
+        lock: threading.RLock,
+        observer_type: Callable[[Recorder, Callable[[], float]], HistoryObserver],
+    ) -> None:
+        self._observer_type = observer_type
         super().__init__(lock, lambda: now() / 1000, LIMIT, MAX_BYTES)
         self.buffer.room = sys.maxsize  # `apply` bypasses the buffer, which must never fill
         self.now = now
@@ -56,7 +68,7 @@ class Recorder(MessageHistory):
 
     def new_observer(self, seconds: Callable[[], float]) -> HistoryObserver:
         """Create an observer that passes its events to `apply`."""
-        return RecordingObserver(self, seconds)
+        return self._observer_type(self, seconds)
 
     def apply(self, event: Event) -> None:
         """Apply an event to the trails, unless recording is paused, and wake waiting threads."""

@@ -20,7 +20,6 @@ from minibroker.server.port_reservations import CAN_RESERVE_PORTS
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
 from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
-from minibroker.testing.faults.kill import kill_nowait
 from minibroker_client import Connection as Client
 
 from ...support.platforms import address_in_use, requires
@@ -119,7 +118,7 @@ def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None
 @pytest.mark.skipif(not CAN_RESERVE_PORTS, reason="macOS does not reserve ports")
 def test_port_is_reserved_as_soon_as_the_server_stops_listening(broker):
     port = urlsplit(broker.url).port
-    kill_nowait(broker, keep=True)  # as a fault does
+    broker._kill_switch.kill_nowait(keep=True)  # as a fault does
     broker._hosted[0]._call_in_loop(lambda _: None)
     with socket.socket() as other, pytest.raises(OSError, match=address_in_use()):
         other.bind(("127.0.0.1", port))
