@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -12,8 +11,7 @@ import pytest
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_at
-from ..common.text_values import split_commas
-from ..model.profile import DEFAULT, get_profile
+from ..model.profile import get_profile
 from ..snapshots import Snapshot
 from .faults.trigger import describe_unused
 from .kit_broker import AMQP_PORT, TestBroker, TestVHost
@@ -23,12 +21,19 @@ from .matching import require_list
 from .patches.addresses import patch_sockets, redirected
 from .patches.installer import release
 from .patches.program_time import share_clock
+from .plugin_settings import (
+    CLOCKS,
+    SharedBroker,
+    ini_list,
+    location_of,
+    marker_settings,
+    option_settings,
+    reject_advance,
+)
 from .plugin_state import SHARED
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
-SETTINGS = ("profile", "clock", "memory_limit", "blocked_timeout", "data", "strict", "plugins")
-CLOCKS = ("manual", "shared", "system")
 KIT_NAMES = frozenset({"AsyncBrokerTestCase", "BrokerTestCase", "TestBroker"})
 """The names through which a module uses the test kit without its fixtures."""
 
@@ -45,7 +50,7 @@ def fresh_broker(
     request: pytest.FixtureRequest, clock: ManualClock, topology: Topology | None
 ) -> Iterator[TestBroker]:
     """Create the broker for one test, configured by its markers and the pytest options."""
-    settings = {**_settings(request.config), **marker_settings(request.node)}
+    settings = {**option_settings(request.config), **marker_settings(request.node)}
     kind = settings.pop("clock")
     if kind not in CLOCKS:
         raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): expected one of {CLOCKS}")
@@ -56,8 +61,8 @@ def fresh_broker(
     time: Clock = clock
     if kind == "system":
         time = SystemClock()
-        clock._before_advance.append(_reject_advance)
-        request.addfinalizer(lambda: clock._before_advance.remove(_reject_advance))
+        clock._before_advance.append(reject_advance)
+        request.addfinalizer(lambda: clock._before_advance.remove(reject_advance))
     if topology is not None and "data" not in settings:
         settings["state"] = _topology_snapshot(topology, request.config, settings)
     moving = share_clock(clock) if kind == "shared" else nullcontext()
@@ -66,12 +71,6 @@ def fresh_broker(
             topology(broker)
             broker.recorder.clear()
         yield broker
-
-
-def _reject_advance() -> None:
-    raise ValueError(
-        "the clock cannot be advanced with clock='system': use clock='manual' or 'shared'"
-    )
 
 
 def _topology_snapshot(
@@ -93,114 +92,6 @@ def _topology_snapshot(
     return states[key]
 
 
-def _marker_arguments(item: pytest.Item) -> dict[str, Any]:
-    markers = reversed(list(item.iter_markers("broker")))  # the closest marker wins
-    return {name: value for marker in markers for name, value in marker.kwargs.items()}
-
-
-def _location_of(item: pytest.Item) -> tuple[str, int]:
-    return str(item.path), (item.location[1] or 0) + 1
-
-
-def marker_settings(item: pytest.Item) -> dict[str, Any]:
-    """Return the settings from a test's `broker` markers. Raises UsageError for unknown ones."""
-    if any(marker.args for marker in item.iter_markers("broker")):
-        raise pytest.UsageError(
-            "@pytest.mark.broker only accepts keyword arguments: broker(profile='...')"
-        )
-    settings = _marker_arguments(item)
-    for name in settings:
-        if name not in SETTINGS:
-            known = ", ".join(SETTINGS)
-            raise pytest.UsageError(
-                f"@pytest.mark.broker has no setting {name!r}; valid settings: {known}"
-            )
-    return settings
-
-
-def _settings(config: pytest.Config, default_clock: str = "manual") -> dict[str, Any]:
-    """Return the broker settings from the command line and the pytest configuration."""
-    profile: str = config.getoption("--minibroker-profile") or DEFAULT
-    try:
-        get_profile(profile)
-    except ValueError as error:
-        raise pytest.UsageError(f"--minibroker-profile: {error}") from None
-    clock = (
-        config.getoption("--minibroker-clock") or config.getini("minibroker_clock") or default_clock
-    )
-    if clock not in CLOCKS:
-        raise pytest.UsageError(f"minibroker_clock = {clock}: expected one of {CLOCKS}")
-    return {
-        "profile": profile,
-        "clock": clock,
-        "strict": config.getoption("--minibroker-strict") or config.getini("minibroker_strict"),
-        "plugins": _ini_list(config, "minibroker_plugins"),
-    }
-
-
-def _ini_list(config: pytest.Config, name: str) -> list[str]:
-    return split_commas(",".join(config.getini(name)))
-
-
-class SharedBroker:
-    """The session-wide broker. Each pytest-xdist worker has its own.
-
-    The broker starts on first use, so that eventlet or gevent can patch the process before then.
-    """
-
-    def __init__(self, config: pytest.Config) -> None:
-        self.settings = _settings(config)
-        self.clock = ManualClock()
-        self.clock._before_advance.append(self._check_advance)
-        self.serves_localhost = False
-        self._brokers: list[TestBroker] = []
-        """The first one is used. Threads may race to create it, and a lock could be unpatched."""
-
-    def _check_advance(self) -> None:
-        if self.settings["clock"] == "system":
-            _reject_advance()
-
-    @property
-    def broker(self) -> TestBroker:
-        """The broker, which is created on first access."""
-        if not self._brokers:
-            clock = SystemClock() if self.settings["clock"] == "system" else self.clock
-            self._brokers.append(TestBroker(**{**self.settings, "clock": clock}))
-        return self._brokers[0]
-
-    def close(self) -> None:
-        """Close the broker, if it exists."""
-        # pytest has removed its handlers, so Python would print a line for each open connection.
-        logger, handler = logging.getLogger("minibroker.server"), logging.NullHandler()
-        logger.addHandler(handler)
-        try:
-            while self._brokers:
-                self._brokers.pop().close()
-        finally:
-            logger.removeHandler(handler)
-
-    def check_markers(self, item: pytest.Item) -> None:
-        """Report the settings of a `broker` marker that the test's broker does not have."""
-        used = getattr(item, "funcargs", {})
-        if isinstance(used.get("broker_kit", used.get("broker")), TestBroker) or not (
-            self.serves_localhost or any(used.get("broker_server") is b for b in self._brokers)
-        ):
-            return
-        given = _marker_arguments(item)
-        ignored = [n for n in SETTINGS if n in given and given[n] != self.settings.get(n, False)]
-        if "clock" in ignored:
-            pytest.fail(
-                f"@pytest.mark.broker(clock={given['clock']!r}) cannot change the clock of "
-                f"broker_server, which is {self.settings['clock']!r} for the whole run: set "
-                f"minibroker_clock = {given['clock']} in the pytest configuration, or use the "
-                "broker fixture",
-                pytrace=False,
-            )
-        if ignored:
-            text = f"@pytest.mark.broker({ignored[0]}=...) does not apply to broker_server"
-            warn_at(text, _location_of(item))
-
-
 class RedirectKeeper:
     """A plugin that keeps the run-wide redirect in place, or ends one that was only implied."""
 
@@ -220,7 +111,7 @@ class RedirectKeeper:
         shared = _shared(session.config)
         if self._end is not None and not shared._brokers and any(map(_uses_kit, session.items)):
             self._end()
-            shared.serves_localhost, shared.settings = False, _settings(session.config)
+            shared.serves_localhost, shared.settings = False, option_settings(session.config)
 
 
 def _uses_kit(item: Any) -> bool:
@@ -268,7 +159,7 @@ def redirect_localhost(config: pytest.Config, is_implied: bool) -> None:
         return
     shared.serves_localhost = True
     if is_implied:
-        shared.settings = _settings(config, "system")
+        shared.settings = option_settings(config, "system")
     stack.enter_context(redirected("localhost", AMQP_PORT, lambda: shared.broker.port))
     keeper = RedirectKeeper(stack.close if is_implied else None)
     stack.callback(release, keeper)
@@ -310,12 +201,12 @@ def _lint(request: pytest.FixtureRequest, target: VHostInspector) -> str:
     given = {} if marker is None else marker.kwargs
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
         text = "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
-        warn_at(text, _location_of(request.node))
+        warn_at(text, location_of(request.node))
     findings = target.lint(
         [
             *require_list("ignore", given.get("ignore", ())),
-            *_ini_list(config, "minibroker_lint_ignore"),
+            *ini_list(config, "minibroker_lint_ignore"),
         ],
-        [*require_list("also", given.get("also", ())), *_ini_list(config, "minibroker_lint_also")],
+        [*require_list("also", given.get("also", ())), *ini_list(config, "minibroker_lint_also")],
     )
     return describe(findings)

@@ -12,7 +12,7 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from .fixtures import SharedBroker
+    from .plugin_settings import SharedBroker
 
 EXPLORE, CASE = "--minibroker-explore", "--minibroker-case"
 BASELINE, UPDATE_BASELINE = "--minibroker-baseline", "--minibroker-update-baseline"

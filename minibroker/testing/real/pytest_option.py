@@ -12,7 +12,7 @@ import pytest
 
 from minibroker_client.exceptions import MiniBrokerClientError
 
-from ..fixtures import marker_settings
+from ..plugin_settings import marker_settings
 from .real_broker import RealBroker
 from .server import RealServer
 from .skips import OPTION, RealClock, skip
