@@ -13,6 +13,7 @@ from typing import TypeVar, cast
 from ...common.job_requests import JobRequest
 from ...common.time_slices import run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
+from ...model.access import UNRESTRICTED, Access, AnswerPending
 from ...model.broker_model import BrokerModel
 from ...model.contents import JobResult, Moved, Peek, PeekedMessage
 from ...model.declare import check_name
@@ -56,6 +57,13 @@ class Contents:
         self._model = model
         self._ensure_open = ensure_open
         self._between_slices = relieve
+        self._access = UNRESTRICTED
+
+    def _with_topic_permissions(self, access: Access) -> Contents:
+        """Return an instance that skips the messages that a user may not publish to a topic."""
+        restricted = Contents(self._model, self._ensure_open, self._between_slices)
+        restricted._access = access
+        return restricted
 
     def peek(  # noqa: PLR0913 -- selects the page and its messages
         self,
@@ -250,7 +258,7 @@ class Contents:
             PublisherBlocked: The data directory cannot be written.
             NotImplementedByBroker: The queue is a stream.
         """
-        target = partial(to_origin, self._vhost(vhost), queue, origin)
+        target = partial(to_origin, self._vhost(vhost), queue, origin, access=self._access)
         return self._move(vhost, queue, target, numbers, limit, dry_run=dry_run)
 
     def delete(self, queue: str, numbers: Iterable[int], *, vhost: str = "/") -> Moved:
@@ -357,7 +365,7 @@ class Contents:
                 host.declarations.exchange(exchange)
                 if routing_key is not None:
                     check_name("routing key", routing_key)
-                return partial(to_exchange, host, exchange, routing_key)
+                return partial(to_exchange, host, exchange, routing_key, access=self._access)
             assert to is not None
             if routing_key is not None:
                 raise ValueError(
@@ -406,7 +414,13 @@ class Contents:
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
-        run_in_slices(host.lock, step, self._between_slices)
+        while True:
+            try:
+                run_in_slices(host.lock, step, self._between_slices)
+                break
+            except AnswerPending as pending:  # repeating the whole call would copy messages twice
+                self._between_slices()
+                pending.fetch()
         if move.moved.count and not dry_run and host.journal is not None:
             host.journal.committer.wait()
         return move.moved

@@ -56,41 +56,36 @@ class Move:
         self._last = last_number(queue)
 
     def step(self) -> bool:
-        """Process the next few messages, and return whether more remain. Requires the
-        broker lock.
+        """Process the next few messages, and return whether more remain.
+
+        Requires the broker lock. After `AnswerPending`, the next call resumes at the same message.
         """
         if self.queue.deleted or self._limit_reached:
             return False
         if self.numbers is not None:
             return self._send_next_selected(self.numbers)
-        batch = self._next_batch()
+        # The whole batch is loaded before the queue is changed.
+        batch = list(islice(browse_up_to(self.queue, self._since, self._last), BATCH_SIZE))
         for seen in batch:
             if self._limit_reached:
                 return False
             self._send(seen)
+            self._since = seen.cursor.successor
         return bool(batch)
 
     @property
     def _limit_reached(self) -> bool:
         return self.limit is not None and self.moved.count >= self.limit
 
-    def _next_batch(self) -> list[BrowsedEntry]:
-        """Return the next entries in order. All of them are loaded before the queue is changed."""
-        found = list(islice(browse_up_to(self.queue, self._since, self._last), BATCH_SIZE))
-        if found:
-            self._since = found[-1].cursor.successor
-        return found
-
     def _send_next_selected(self, numbers: deque[int]) -> bool:
-        """Process a single selected message, because finding one in the middle of a long queue is
-        slow.
-        """
+        """Process only one selected message, because finding it in a long queue is slow."""
         if numbers:
-            seen = find(self.queue, numbers.popleft())
+            seen = find(self.queue, numbers[0])
             if seen is None:
                 self._record_skip("the message is no longer in the queue, or is unacked")
             else:
                 self._send(seen)
+            numbers.popleft()
         return bool(numbers)
 
     def _send(self, seen: BrowsedEntry) -> None:

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from ...common.worker_headers import DEAD_SUFFIX
+from ...errors import AccessRefused
+from ...model.access import UNRESTRICTED, Access
 from ...model.dead_letter import strip_death_headers
 from ...model.exchanges import Exchange
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
@@ -60,10 +62,17 @@ def _plan_direct(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMov
     return PlannedMove(vhost, message, (queue,))
 
 
-def _plan_routed(vhost: VHost, message: Message) -> PlannedMove | SkipReason:
+def _plan_routed(vhost: VHost, message: Message, access: Access) -> PlannedMove | SkipReason:
     exchange = vhost.exchanges.get(message.exchange)
     if exchange is None:
         return f"exchange '{message.exchange}' does not exist"
+    if access.restricted and exchange.type == "topic":  # the same rule as in `validate_publish`
+        copies = () if vhost.profile.sender_checked_first else message.extra_keys
+        try:
+            for key in (message.routing_key, *copies):
+                access.check_topic("write", exchange.name, key)
+        except AccessRefused as error:
+            return str(error)
     route = vhost.router.plan(exchange, message)
     for queue in route.queues:
         if not queue.verdict(len(message.body)).accepts:
@@ -85,15 +94,15 @@ def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipRea
 
 
 def to_exchange(
-    vhost: VHost, name: str, key: str | None, message: Message
+    vhost: VHost, name: str, key: str | None, message: Message, access: Access = UNRESTRICTED
 ) -> PlannedMove | SkipReason:
     """Plan to republish a message to an exchange, with `key` or else with its own routing keys."""
     keys = (message.routing_key, *message.extra_keys) if key is None else (key,)
-    return _plan_routed(vhost, _readdress(message, name, keys, message.properties))
+    return _plan_routed(vhost, _readdress(message, name, keys, message.properties), access)
 
 
 def to_origin(
-    vhost: VHost, source: str, only: str | None, message: Message
+    vhost: VHost, source: str, only: str | None, message: Message, access: Access = UNRESTRICTED
 ) -> PlannedMove | SkipReason:
     """Plan to return a dead-lettered message to the queue in which it failed.
 
@@ -118,7 +127,7 @@ def to_origin(
     queue = vhost.queues.get(origin.queue)
     if queue is not None:
         return _plan_direct(vhost, sent, queue)
-    planned = _plan_routed(vhost, sent)
+    planned = _plan_routed(vhost, sent, access)
     if isinstance(planned, PlannedMove):
         return planned
     return f"queue '{origin.queue}' no longer exists, and {planned}"

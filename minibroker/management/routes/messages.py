@@ -255,12 +255,13 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
 
 
 def _send(request: ApiRequest, copy: bool) -> object:
-    contents, queue = request.broker.contents, request.queue().name
+    queue = request.queue().name
     target = {name: request.body.text(name, None) for name in ("to", "exchange", "routing_key")}
     if target["exchange"] == DEFAULT_EXCHANGE:
         target["exchange"] = ""
     _ensure_access(request, "read", "queue", queue)
     _ensure_access(request, "write", "exchange", target["exchange"] or "")
+    contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
     send = contents.copy if copy else contents.move
     return result_row(send(queue, **target, **_selection(request)))
 
@@ -270,7 +271,7 @@ def _requeue(request: ApiRequest, dry_run: bool) -> object:
     _ensure_access(request, "read", "queue", queue)
     _ensure_access(request, "write", "exchange", "")
     origin = request.body.text("origin", None)
-    contents = request.broker.contents
+    contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
     return requeue_row(
         contents.requeue(queue, origin=origin, dry_run=dry_run, **_selection(request))
     )

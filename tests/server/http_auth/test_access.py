@@ -178,6 +178,27 @@ def test_web_mqtt_uses_the_chain_of_the_protocols(listen, service):
     assert ApiClient(server.management_url).get("/whoami")["name"] == "guest"
 
 
+@pytest.mark.parametrize("numbers", [None, [1, 2, 3]])
+def test_a_copy_asks_for_each_routing_key_and_sends_no_message_twice(
+    broker, listen, service, numbers
+):
+    def answer(request):
+        tags = " management" if request.check == "user" else ""
+        return "deny" if "secret" in request.query else "allow" + tags
+
+    service.answer = answer
+    channel = broker.connect().channel()
+    for queue, exchange in ("q", "amq.fanout"), ("all", "amq.topic"):
+        channel.declare_queue(queue, durable=True)
+        channel.bind_queue(queue, exchange, "#")
+    for key in ("a", "secret", "b"):
+        channel.publish("amq.fanout", key, b"")
+    api = ApiClient(listen("http", management=0).management_url, "ann", "pw")
+    result = api("POST", "/queues/%2F/q/copy", {"exchange": "amq.topic", "numbers": numbers}).json
+    assert (result["count"], [each["count"] for each in result["left"]]) == (2, [1])
+    assert [each.routing_key for each in broker.contents.peek("all").messages] == ["a", "b"]
+
+
 def test_the_api_applies_the_services_permissions_without_the_brokers_lock(broker, listen, service):
     def answer(request):
         assert broker._lock.acquire(timeout=TIMEOUT)
