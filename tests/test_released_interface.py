@@ -31,6 +31,7 @@ from minibroker.cli import Parser, make_parser
 from minibroker.container.rabbitmq_tools.commands import COMMANDS
 from minibroker.kombu import serializer
 from minibroker.management.dispatch import RESOURCES
+from minibroker.management.request import by_path, path_pattern
 from minibroker.server import HttpAuth, Server
 from minibroker.testcontainers import RabbitMqContainer
 from minibroker.testing import TestBroker, TestVHost
@@ -434,10 +435,11 @@ def test_each_rabbitmq_tool_keeps_its_commands_and_options() -> None:
 
 @pytest.mark.integration
 def test_each_http_route_keeps_its_methods() -> None:
+    patterns = [(path_pattern(f"/api{path}"), rows) for path, rows in by_path(RESOURCES).items()]
     for path, *methods in entries("route"):
-        resource = next((each for each in RESOURCES if each.pattern("/api").match(path)), None)
-        assert resource is not None, path
-        assert set(methods) <= set(resource.methods), path
+        rows = next((rows for pattern, rows in patterns if pattern.match(path)), None)
+        assert rows is not None, path
+        assert set(methods) <= set(rows), path
 
 
 def test_each_control_route_keeps_its_fields() -> None:

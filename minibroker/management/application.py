@@ -5,7 +5,7 @@ Handlers run in a worker thread, because they may block on the broker.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -24,19 +24,13 @@ from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ..server.protocols import WEB_MQTT
 from .cors import AllowedOrigins, with_cors_headers
-from .dispatch import (
-    READ_METHODS,
-    RESOURCES,
-    error_response,
-    method_not_allowed,
-    report_bug,
-    run_handler,
-)
+from .dispatch import RESOURCES, error_response, method_not_allowed, report_bug, run_handler
 from .errors import ApiError, not_found
 from .http_connections import mark_logged_in
 from .login import Login, credentials, ensure_allowed_origin, is_local_request, log_in
 from .node import Node
-from .request import ApiRequest, ApiResponse, Handler, Resource
+from .permissions import ADMINISTRATOR
+from .request import ApiRequest, ApiResponse, Resource, by_path, path_pattern
 from .request_body import MAX_ANONYMOUS_BODY, BodyReader, has_body, read_body
 from .routes import metrics, queues
 from .routes.event_stream import event_stream
@@ -61,8 +55,8 @@ def make(
     allowed, bodies = AllowedOrigins(origins, node.settings), BodyReader()
     endpoint = partial(Endpoint, node, allowed, bodies)
     controls = [] if control is None else _test_control_resources(control)
-    api = [_route("/api", endpoint(each)) for each in RESOURCES]
-    api += [_route("/api", Endpoint(node, allowed.trusted, bodies, each)) for each in controls]
+    api = _routes("/api", RESOURCES, endpoint)
+    api += _routes("/api", controls, partial(Endpoint, node, allowed.trusted, bodies))
     # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
     root_resources = [*queues.LISTS, *metrics.resources(node)]
 
@@ -91,7 +85,7 @@ def make(
         Route("/api/live", live, methods=["GET", "OPTIONS"]),
         WebSocketRoute("/ws", mqtt),
         *api,
-        *(_route("", endpoint(each)) for each in root_resources),
+        *_routes("", root_resources, endpoint),
         wrong_path_route(WEB_MQTT, "/ws"),
     ]
     app = Starlette(
@@ -110,10 +104,13 @@ def make(
     return app
 
 
-def _route(prefix: str, endpoint: Endpoint) -> Route:
-    route = Route(prefix + endpoint.resource.path, endpoint)
-    route.path_regex = endpoint.resource.pattern(prefix)  # Starlette's rejects empty segments
-    return route
+def _routes(
+    prefix: str, rows: Iterable[Resource], endpoint: Callable[..., Endpoint]
+) -> list[Route]:
+    routes = [Route(prefix + path, endpoint(path, each)) for path, each in by_path(rows).items()]
+    for route in routes:
+        route.path_regex = path_pattern(route.path)  # Starlette's rejects empty segments
+    return routes
 
 
 def _test_control_resources(control: Control) -> list[Resource]:
@@ -125,7 +122,7 @@ def _test_control_resources(control: Control) -> list[Resource]:
 
     methods = {method: partial(pass_on, method) for method in ("GET", "POST", "DELETE")}
     paths = "/test/{part}", "/test/{part}/{more}"
-    return [Resource(path, methods, "administrator") for path in paths]
+    return [Resource(path, methods, ADMINISTRATOR) for path in paths]
 
 
 def mount_under(prefix: str, app: Starlette) -> Starlette:
@@ -140,11 +137,10 @@ def _get(api: Sequence[Route], request: Request) -> Response:
         match, found = route.matches(request.scope)
         if match is Match.FULL:
             endpoint = cast("Endpoint", route.endpoint)
-            handler = endpoint.resource.methods.get("GET")
-            if handler is None:
+            if "GET" not in endpoint.rows:
                 break
             try:
-                return endpoint.call(handler, Request({**request.scope, **found}), b"")
+                return endpoint.call("GET", Request({**request.scope, **found}), b"")
             except Exception as error:  # noqa: BLE001 -- converted or reported
                 return endpoint.response_to(error, "GET")
     return _error_response(not_found())
@@ -167,12 +163,14 @@ def _with_raw_path(app: ASGIApp) -> ASGIApp:
 
 @dataclass
 class Endpoint:
-    """The ASGI application for one resource of one broker."""
+    """The ASGI application for one path of one broker."""
 
     node: Node
     origins: Container[str]
     bodies: BodyReader
-    resource: Resource
+    path: str
+    rows: Mapping[str, Resource]
+    """The path's rows, by method."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request, converting any exception to an error response."""
@@ -188,42 +186,40 @@ class Endpoint:
     def response_to(self, error: Exception, method: str) -> Response:
         """Return the response for an exception. Any other than `ApiError` is reported as a bug."""
         if not isinstance(error, ApiError):
-            error = report_bug(self.node, f"{method} {self.resource.path}", error)
+            error = report_bug(self.node, f"{method} {self.path}", error)
         return _error_response(error)
 
     async def _answer(self, request: Request) -> Response:
-        handlers = {"OPTIONS": None, **self.resource.methods}
-        if "GET" in handlers:
-            handlers["HEAD"] = handlers["GET"]
-        allow = {"allow": ", ".join(sorted(handlers))}
-        if request.method not in handlers:
-            response = _error_response(method_not_allowed(self.resource, request.method))
+        methods = {"OPTIONS", *self.rows, *(["HEAD"] if "GET" in self.rows else ())}
+        allow = {"allow": ", ".join(sorted(methods))}
+        if request.method not in methods:
+            response = _error_response(method_not_allowed(self.path, request.method))
             response.headers.update(allow)
             return response
         ensure_allowed_origin(request.headers, self.origins)
-        handler = handlers[request.method]
-        if handler is None:
+        if request.method == "OPTIONS":
             return Response(headers=allow)
-        return await self._run(handler, request)
+        return await self._run("GET" if request.method == "HEAD" else request.method, request)
 
-    async def _run(self, handler: Handler, request: Request) -> Response:
+    async def _run(self, method: str, request: Request) -> Response:
         """Run a handler. A body is read only after the login, except for the login form."""
-        is_read = request.method in READ_METHODS
-        if self.resource.required_tag is None:
+        is_read = method == "GET"
+        if self.rows[method].permission.tag is None:
             timeout = self.node.settings.handshake_timeout
             content = b"" if is_read else await read_body(request, MAX_ANONYMOUS_BODY, timeout)
-            return await run_in_threadpool(self.call, handler, request, content)
+            return await run_in_threadpool(self.call, method, request, content)
         if is_read and not has_body(request.headers):  # saves a second switch of threads
-            response = await run_in_threadpool(self.call, handler, request, b"")
+            response = await run_in_threadpool(self.call, method, request, b"")
             mark_logged_in(request.scope)
             return response
-        login = await run_in_threadpool(self._log_in, request)
+        login = await run_in_threadpool(self._log_in, method, request)
         mark_logged_in(request.scope)
         async with self.bodies.reading(request) as content:
-            return await run_in_threadpool(self.call, handler, request, content, login)
+            return await run_in_threadpool(self.call, method, request, content, login)
 
-    def _log_in(self, request: Request) -> Login:
-        if self.resource.required_tag is None:
+    def _log_in(self, method: str, request: Request) -> Login:
+        tag = self.rows[method].permission.tag
+        if tag is None:
             return Login()
         name, password = credentials(request.headers.get("authorization"))
         node, vhost = self.node, request.path_params.get("vhost")
@@ -231,22 +227,24 @@ class Endpoint:
             node.broker, name, password, is_local_request(request), node.auth_backends,
             request.client.host if request.client else "", vhost and unquote(vhost),
         )  # fmt: skip
-        login.ensure(self.resource.required_tag)
+        login.ensure(tag)  # before the body is read
         return login
 
     def call(
-        self, handler: Handler, request: Request, content: bytes, login: Login | None = None
+        self, method: str, request: Request, content: bytes, login: Login | None = None
     ) -> Response:
         """Run a handler in the calling thread, after authenticating unless `login` is given.
 
         Raises `ApiError`.
         """
         headers, from_here = request.headers, is_local_request(request)
-        login = login or self._log_in(request)
+        login = login or self._log_in(method, request)
         names = {name: unquote(value) for name, value in request.path_params.items()}
         query = request.scope["query_string"].decode("latin-1")
-        asked = ApiRequest(self.node, login, names, query, headers, content, from_here)
-        return _to_starlette(run_handler(handler, request.method, asked))
+        asked = ApiRequest(
+            self.node, self.rows[method], login, names, query, headers, content, from_here
+        )
+        return _to_starlette(run_handler(method, asked))
 
 
 def _error_response(refused: ApiError) -> Response:

@@ -18,10 +18,10 @@ from .dispatch import RESOURCES, error_response, method_not_allowed, report_bug,
 from .errors import ApiError, not_found
 from .login import Login
 from .node import Node
-from .request import ApiRequest, ApiResponse, Resource
+from .request import ApiRequest, ApiResponse, Resource, by_path, path_pattern
 
 LOGIN = Login(DIRECTORY_USER, frozenset({"administrator"}))
-PATTERNS = [(each.pattern("/api"), each) for each in RESOURCES]
+PATTERNS = [(path_pattern(f"/api{path}"), path, rows) for path, rows in by_path(RESOURCES).items()]
 
 
 class DirectoryApi:
@@ -59,22 +59,24 @@ class DirectoryApi:
     ) -> ApiResponse:
         path, _, query = target.partition("?")
         try:
-            resource, names = _match(path)
-            if method not in resource.methods:
-                raise method_not_allowed(resource, method)
-            request = ApiRequest(self._node, LOGIN, names, query, headers, content, is_local=True)
-            return run_handler(resource.methods[method], method, request)
+            row, names = _match(method, path)
+            asked = ApiRequest(
+                self._node, row, LOGIN, names, query, headers, content, is_local=True
+            )
+            return run_handler(method, asked)
         except ApiError as refused:
             return error_response(refused)
         except Exception as error:  # noqa: BLE001 -- reported
             return error_response(report_bug(self._node, f"{method} {path}", error))
 
 
-def _match(path: str) -> tuple[Resource, dict[str, str]]:
-    """Return the resource for a raw path, and the decoded path parameters. Raises `ApiError`."""
-    for pattern, resource in PATTERNS:
+def _match(method: str, path: str) -> tuple[Resource, dict[str, str]]:
+    """Return the row for a raw path, and the decoded path parameters. Raises `ApiError`."""
+    for pattern, template, rows in PATTERNS:
         if found := pattern.match(path.removesuffix("/")):
-            return resource, {name: unquote(value) for name, value in found.groupdict().items()}
+            if method not in rows:
+                raise method_not_allowed(template, method)
+            return rows[method], {name: unquote(text) for name, text in found.groupdict().items()}
     raise not_found()
 
 

@@ -1,4 +1,4 @@
-"""The table of API resources, and the conversion of a handler's outcome to a response.
+"""The route table, and the call of a handler: its authorization, and its outcome as a response.
 
 Neither this module nor the handlers import Starlette, so `directory_api` works without the
 `management` extra.
@@ -10,7 +10,8 @@ from ..errors import AMQPError, MiniBrokerError
 from ..model.access import AnswerPending
 from .errors import ApiError, api_error_of, bad_request, not_found
 from .node import Node
-from .request import ApiRequest, ApiResponse, Handler, Resource, json_response
+from .permissions import authorize
+from .request import ApiRequest, ApiResponse, Resource, json_response
 from .routes import (
     client_errors,
     cluster,
@@ -39,17 +40,16 @@ RESOURCES: tuple[Resource, ...] = tuple(each for module in MODULES for each in m
 """The resources under `/api`. The first matching path wins."""
 MAX_REASON = 2000
 """The length at which an error's reason is cut. It may quote a value from the request."""
-READ_METHODS = {"GET", "HEAD"}
 
 
-def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiResponse:
-    """Run a handler in the calling thread, which may block on the broker. Raises `ApiError`."""
+def run_handler(method: str, request: ApiRequest) -> ApiResponse:
+    """Authorize and handle a request in the calling thread, which may block. Raises `ApiError`."""
     if request.names.get("node", request.node.name) != request.node.name:
         raise not_found()
     try:
-        found = _until_answered(handler, request)
+        found = _until_answered(method, request)
         # A reported change must survive a kill. Fetched messages are returned in any case.
-        failure = None if method in READ_METHODS else request.node.broker.write_out()
+        failure = None if method == "GET" else request.node.broker.write_out()
         if failure is not None and not isinstance(found, list):
             raise ApiError(503, "unavailable", f"{failure}. The change may be lost in a restart")
         if isinstance(found, ApiResponse):
@@ -58,24 +58,25 @@ def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiRespon
     except AMQPError as error:
         raise api_error_of(error) from None
     except (KeyError, MiniBrokerError, TypeError, ValueError) as error:
-        if method in READ_METHODS:
+        if method == "GET":
             raise  # a read request has no input that could be at fault
         # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
         raise bad_request(str(error.args[0] if isinstance(error, KeyError) else error)) from None
 
 
-def _until_answered(handler: Handler, request: ApiRequest) -> object:
+def _until_answered(method: str, request: ApiRequest) -> object:
     """Run a handler, and repeat it if a check under the broker's lock requires a service."""
     while True:
         try:
-            return handler(request)
+            authorize(request)
+            return request.resource.methods[method](request)
         except AnswerPending as pending:
             pending.fetch()
 
 
-def method_not_allowed(resource: Resource, method: str) -> ApiError:
-    """Return the 405 error for a method that a resource lacks."""
-    return ApiError(405, "method_not_allowed", f"{resource.path} does not support {method}")
+def method_not_allowed(path: str, method: str) -> ApiError:
+    """Return the 405 error for a method that a path lacks."""
+    return ApiError(405, "method_not_allowed", f"{path} does not support {method}")
 
 
 def report_bug(node: Node, operation: str, error: Exception) -> ApiError:

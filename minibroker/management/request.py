@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -22,8 +22,9 @@ from ..model.users import IMPERSONATOR
 from ..model.vhost import VHost
 from .errors import ApiError, bad_request, not_authorised, or_not_found
 from .from_json import JsonObject
-from .login import Login, Tag
+from .login import Login
 from .node import Node
+from .permissions import Permission
 from .to_json import encode_json
 
 DEFAULT_EXCHANGE = "amq.default"
@@ -41,9 +42,10 @@ NO_ACCESS = "User not authorised to access virtual host"
 
 @dataclass
 class ApiRequest:
-    """A request from a user who is authorized for its path. Failed lookups raise `ApiError`."""
+    """A request, which `dispatch` authorizes for its handler. Failed lookups raise `ApiError`."""
 
     node: Node
+    resource: Resource
     login: Login
     names: Mapping[str, str]
     """The decoded path parameters."""
@@ -87,33 +89,37 @@ class ApiRequest:
         """Return whether the query contains `name=true`."""
         return self.query.get(name, "").lower() == "true"
 
-    def vhost(self, sees_all: Tag = "administrator") -> VHost:
-        """Return the path's virtual host. The user needs permissions in it, or the
-        `sees_all` tag.
-        """
+    @property
+    def sees_all_vhosts(self) -> bool:
+        """Whether the user has the tag that replaces access to virtual hosts on this route."""
+        tag = self.resource.permission.sees_all
+        return tag is not None and self.login.has(tag)
+
+    def vhost(self) -> VHost:
+        """Return the path's virtual host, if it is visible to the user."""
         found = or_not_found(self.broker.vhosts.get(self.names["vhost"]))
-        if not (self.login.has(sees_all) or self._has_access(found)):
+        if not (self.sees_all_vhosts or self._has_access(found)):
             raise not_authorised(NO_ACCESS)
         return found
 
-    def vhosts(self, sees_all: Tag = "administrator") -> list[VHost]:
+    def vhosts(self) -> list[VHost]:
         """Return the virtual host in the path or `X-Vhost` header, or all visible ones by name."""
         if "vhost" in self.names:
-            return [self.vhost(sees_all)]
+            return [self.vhost()]
         only = self.headers.get("x-vhost")
         return [
             each
             for _, each in sorted(self.broker.vhosts.items())
-            if only in {None, each.name} and (self.login.has(sees_all) or self._has_access(each))
+            if only in {None, each.name} and (self.sees_all_vhosts or self._has_access(each))
         ]
 
     def queue(self) -> BaseQueue:
         """Return the queue named in the path."""
         return or_not_found(self.vhost().queues.get(self.names["queue"]))
 
-    def exchange(self) -> Exchange:
+    def exchange(self, part: str = "exchange") -> Exchange:
         """Return the exchange named in the path."""
-        return or_not_found(self.vhost().exchanges.get(self.exchange_name()))
+        return or_not_found(self.vhost().exchanges.get(self.exchange_name(part)))
 
     def exchange_name(self, part: str = "exchange") -> str:
         """Return the exchange name in a path parameter, without checking that it exists."""
@@ -171,27 +177,38 @@ May raise `ApiError`, `ValueError` for an invalid body, or any broker error.
 
 @dataclass(slots=True)
 class Resource:
-    """A path under `/api` and its handlers. Each `{name}` in the path matches one segment.
+    """A row of the route table: a path under `/api`, its handlers and their permission.
 
-    `{node}` matches only this node's name.
+    Each `{name}` in the path matches one segment; `{node}` matches only this node's name. A path
+    has several rows if its methods require different permissions.
     """
 
     path: str
     methods: Mapping[str, Handler]
     """The handlers by HTTP method. The GET handler also serves HEAD."""
-    required_tag: Tag | None = "management"
-    """The user tag that is required; `None` if no login is required."""
+    permission: Permission
+    validate: Handler | None = None
+    """Raises the errors for invalid input that take precedence over all permissions but the tag."""
 
-    def pattern(self, prefix: str) -> re.Pattern[str]:
-        """Return the regular expression for the raw path after `prefix`, without a trailing slash.
 
-        An exchange name may be empty, which means the default exchange.
-        """
+def by_path(resources: Iterable[Resource]) -> dict[str, dict[str, Resource]]:
+    """Index rows by path, in their order, and then by method."""
+    found: dict[str, dict[str, Resource]] = {}
+    for each in resources:
+        found.setdefault(each.path, {}).update(dict.fromkeys(each.methods, each))
+    return found
 
-        def group(name: re.Match[str]) -> str:
-            return f"(?P<{name[1]}>[^/]{'*' if name[1] in EXCHANGE_PARTS else '+'})"
 
-        return re.compile(prefix + re.sub(r"{(\w+)}", group, self.path) + r"\Z")
+def path_pattern(path: str) -> re.Pattern[str]:
+    """Return the regular expression for a raw path without a trailing slash.
+
+    An exchange name may be empty, which means the default exchange.
+    """
+
+    def group(name: re.Match[str]) -> str:
+        return f"(?P<{name[1]}>[^/]{'*' if name[1] in EXCHANGE_PARTS else '+'})"
+
+    return re.compile(re.sub(r"{(\w+)}", group, path) + r"\Z")
 
 
 def json_response(status: int, found: object) -> ApiResponse:

@@ -16,12 +16,13 @@ from minibroker.management import dispatch
 from minibroker.management.application import Endpoint
 from minibroker.management.login import ensure_allowed_origin
 from minibroker.management.node import Node
+from minibroker.management.request import by_path
 from minibroker.management.request_body import BodyReader
 from minibroker.management.routes import metrics
 
-RESOURCES = {each.path: each for each in dispatch.RESOURCES}
+RESOURCES = by_path(dispatch.RESOURCES)
 OPERATIONS = [
-    *((method, path) for path, each in RESOURCES.items() for method in each.methods),
+    *((method, path) for path, rows in RESOURCES.items() for method in rows),
     *(("GET", path) for path in metrics.PATHS),
 ]
 NAMES = {
@@ -94,8 +95,8 @@ def strict_json(content):
 
 
 @contextmanager
-def populated_node():
-    with Broker(clock=ManualClock()) as broker:
+def populated_node(**options):
+    with Broker(clock=ManualClock(), **options) as broker:
         broker._materialize_guest()
         broker.add_user("ann", "management", password="pw")
         broker.set_permissions("ann", "/")
@@ -111,9 +112,9 @@ def populated_node():
         yield Node(broker)
 
 
-def call(node, method, path, *, names=(), query=b"", headers=(), body=None):
+def call(node, method, path, *, names=(), query=b"", headers=(), body=None, rows=None):
     """Call an operation, and check that it is no internal error and that any JSON is valid."""
-    resource = RESOURCES.get(path) or next(it for it in metrics.resources(node) if it.path == path)
+    rows = rows or RESOURCES.get(path) or by_path(metrics.resources(node))[path]
     known = {**NAMES, "node": node.name}
     parameters = {name: quote(known.get(name, "x"), "") for name in parameters_of(path)}
     sent = {**HEADERS, **dict(headers)}
@@ -128,10 +129,10 @@ def call(node, method, path, *, names=(), query=b"", headers=(), body=None):
         }
     )
     content = json.dumps(body_for(method, path)).encode() if body is None else body
-    endpoint = Endpoint(node, (), BodyReader(), resource)
+    endpoint = Endpoint(node, (), BodyReader(), path, rows)
     try:
         ensure_allowed_origin(request.headers, ())
-        response = endpoint.call(resource.methods[method], request, content)
+        response = endpoint.call(method, request, content)
     except Exception as error:  # noqa: BLE001 -- the status is checked below
         response = endpoint.response_to(error, method)
         assert response.status_code != 500, f"{method} {path}: {error!r:.300}"

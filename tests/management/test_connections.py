@@ -98,8 +98,8 @@ def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, api, m
     broker.add_vhost("v")
     vhosts = ApiRequest.vhosts
 
-    def before_its_end(request, sees_all):
-        found = vhosts(request, sees_all)
+    def before_its_end(request):
+        found = vhosts(request)
         broker.delete_vhost("v")
         return found
 

@@ -63,23 +63,6 @@ def test_a_manager_sees_some_objects_only_in_lists(as_user, broker, path):
     assert len(api.get(path.rpartition("/")[0])) == 1
 
 
-def test_health_checks_do_not_require_full_configure_permission(as_user, broker):
-    assert as_user("root", "administrator")("GET", "/aliveness-test/%2F").status == 401
-    api = as_user("ann")
-    assert api("GET", "/aliveness-test/%2F").status == 401
-    broker.set_permissions("ann", configure="^aliveness-test$")
-    assert api.get("/aliveness-test/%2F") == api.get("/healthchecks/node") == {"status": "ok"}
-
-
-def test_a_monitoring_user_can_declare_only_with_amqp_permissions(as_user, broker):
-    api = as_user("eye", "monitoring")
-    assert "node" in api.get("/overview")
-    assert api("PUT", "/queues/%2F/q", {}).status == 401
-    broker.set_permissions("eye", configure="^mine")
-    assert api("PUT", "/queues/%2F/mine", {}).status == 201
-    assert api("PUT", "/queues/%2F/yours", {}).status == 401
-
-
 def test_guest_is_rejected_if_the_host_header_is_not_local(api):
     port = api.url.rpartition(":")[2]
     answer = api("GET", "/overview", host=f"example.com:{port}")

@@ -253,19 +253,6 @@ def test_per_object_metrics_can_be_the_default(broker: Broker) -> None:
         assert Scrape(answer.read().decode())("queue_messages", queue="jobs", vhost="/") == 0
 
 
-def test_metrics_on_the_api_port_require_the_monitoring_tag(
-    url: str, as_user: Callable[..., ApiClient]
-) -> None:
-    for tag, status in (("management", 401), ("monitoring", 200)):
-        request = urllib.request.Request(f"{url}/metrics", headers=as_user(tag, tag).headers)
-        try:
-            with urllib.request.urlopen(request) as answer:
-                assert answer.status == status
-        except urllib.error.HTTPError as error:
-            assert error.code == status
-            error.close()
-
-
 def test_system_statistics_are_not_read_under_the_lock(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

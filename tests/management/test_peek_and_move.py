@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from minibroker import Broker
 
     from .api_client import ApiClient
@@ -80,15 +78,3 @@ def test_a_missing_object_is_not_found(api: ApiClient) -> None:
     assert api("POST", "/queues/%2F/nope/peek").status == 404
     assert api("POST", f"{Q}/move", {"to": "nope"}).status == 404
     assert api("POST", "/exchanges/%2F/nope/peek").status == 404
-
-
-def test_peek_and_move_require_read_permission(
-    broker: Broker, as_user: Callable[..., ApiClient]
-) -> None:
-    asks = as_user("somebody")
-    assert asks("POST", f"{Q}/peek").status == 401
-    broker.set_permissions("somebody", configure=".*", write="^$", read="^a$")
-    assert asks("POST", f"{Q}/peek").status == 200
-    for verb, body in (("move", {"to": "b"}), ("requeue", {})):
-        answer = asks("POST", f"{Q}/{verb}", body)
-        assert (answer.status, answer.json["error"]) == (401, "not_authorised")

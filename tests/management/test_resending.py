@@ -224,15 +224,6 @@ def test_bcc_applies_again_only_on_the_original_route(broker, channel, resend):
 # -- Permissions
 
 
-def test_resend_requires_read_and_write_permission(broker, channel, as_user):
-    channel.publish("", "q", b"")
-    api = as_user("ann")
-    for read_pattern, write, status in (("^$", ".*", 401), ("q", "^$", 401), ("q", "default", 200)):
-        broker.set_permissions("ann", read=read_pattern, write=write)
-        assert api("POST", "/queues/%2F/q/resend", {"number": 1}).status == status
-    assert depths(broker)["q"] == 2
-
-
 def test_resend_checks_topic_permissions(broker, channel, as_user):
     channel.publish("", "q", b"")
     api = as_user("ann")

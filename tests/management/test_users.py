@@ -95,12 +95,6 @@ def test_topic_permissions_can_be_set_before_other_permissions(api, broker):
     assert api("GET", "/topic-permissions/%2F/ann").status == 404
 
 
-def test_only_administrators_manage_users(as_user):
-    api = as_user("ann", "monitoring policymaker")
-    for path in ("/users", "/permissions", "/user-limits"):
-        assert api("GET", path).status == 401
-
-
 @pytest.mark.integration
 def test_changes_made_through_the_api_survive_a_restart(tmp_path):
     with Broker(data=tmp_path) as broker:

@@ -6,6 +6,7 @@ RabbitMQ's API has no equivalent.
 from __future__ import annotations
 
 from ...model.client_errors import ErrorGroup
+from ..permissions import MANAGEMENT
 from ..request import ApiRequest, Resource
 from ..to_json import Row
 
@@ -48,4 +49,4 @@ def _row(group: ErrorGroup, now: int) -> Row:
     }
 
 
-RESOURCES = (Resource("/client-errors", {"GET": _list}),)
+RESOURCES = (Resource("/client-errors", {"GET": _list}, MANAGEMENT),)

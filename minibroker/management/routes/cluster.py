@@ -6,7 +6,8 @@ from __future__ import annotations
 
 import re
 
-from ..errors import ApiError, bad_request, or_not_found
+from ..errors import ApiError, bad_request
+from ..permissions import ADMINISTRATOR, MANAGEMENT, MONITORED_VHOSTS, MONITORING, PUBLIC
 from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Row
 
@@ -110,7 +111,7 @@ def _used_deprecated_features(request: ApiRequest) -> object:
 
 def _quorum_status(request: ApiRequest) -> object:
     """List a quorum queue's replicas: only this node, which is always up to date."""
-    queue = or_not_found(request.vhost("monitoring").queues.get(request.names["queue"]))
+    queue = request.queue()
     if queue.kind != "quorum":
         raise bad_request(f"{queue.name!r:.300} is not a quorum queue")
     written = ("Last Log Index", "Last Written", "Last Applied", "Commit Index")
@@ -156,20 +157,24 @@ def _ets(_: ApiRequest) -> object:
 
 
 RESOURCES = (
-    Resource("/feature-flags", {"GET": _feature_flags}, "administrator"),
-    Resource("/feature-flags/{name}/enable", {"PUT": _enable_feature}, "administrator"),
-    Resource("/deprecated-features", {"GET": _deprecated_features}, "administrator"),
-    Resource("/deprecated-features/used", {"GET": _used_deprecated_features}, "administrator"),
+    Resource("/feature-flags", {"GET": _feature_flags}, ADMINISTRATOR),
+    Resource("/feature-flags/{name}/enable", {"PUT": _enable_feature}, ADMINISTRATOR),
+    Resource("/deprecated-features", {"GET": _deprecated_features}, ADMINISTRATOR),
+    Resource("/deprecated-features/used", {"GET": _used_deprecated_features}, ADMINISTRATOR),
     # With a single node, queues are always balanced and have all possible replicas.
-    Resource("/rebalance/queues", {"POST": lambda _: None}, "administrator"),
-    Resource("/extensions", {"GET": _empty}),
-    *(Resource(path + end, {"GET": _empty}) for path in PLUGIN_LISTS for end in ("", "/{vhost}")),
-    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}),
-    Resource(REPLICAS_ON + "/{node}/grow", {"POST": lambda _: None}, "administrator"),
-    Resource(REPLICAS_ON + "/{any_node}/shrink", {"DELETE": _shrink}, "administrator"),
-    Resource(f"{REPLICAS}/add", {"POST": _add_replica}, "administrator"),
-    Resource(f"{REPLICAS}/delete", {"DELETE": _delete_replica}, "administrator"),
-    *(Resource("/nodes/{node}/memory/" + path, {"GET": _ets}, "monitoring") for path in ETS),
-    Resource("/queues/{vhost}/{queue}/actions", {"POST": _sync_mirrors}),
-    Resource("/auth", {"GET": lambda _: {"oauth_enabled": False}}, required_tag=None),
+    Resource("/rebalance/queues", {"POST": lambda _: None}, ADMINISTRATOR),
+    Resource("/extensions", {"GET": _empty}, MANAGEMENT),
+    *(
+        Resource(path + end, {"GET": _empty}, MANAGEMENT)
+        for path in PLUGIN_LISTS
+        for end in ("", "/{vhost}")
+    ),
+    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}, MONITORED_VHOSTS),
+    Resource(REPLICAS_ON + "/{node}/grow", {"POST": lambda _: None}, ADMINISTRATOR),
+    Resource(REPLICAS_ON + "/{any_node}/shrink", {"DELETE": _shrink}, ADMINISTRATOR),
+    Resource(f"{REPLICAS}/add", {"POST": _add_replica}, ADMINISTRATOR),
+    Resource(f"{REPLICAS}/delete", {"DELETE": _delete_replica}, ADMINISTRATOR),
+    *(Resource("/nodes/{node}/memory/" + path, {"GET": _ets}, MONITORING) for path in ETS),
+    Resource("/queues/{vhost}/{queue}/actions", {"POST": _sync_mirrors}, MANAGEMENT),
+    Resource("/auth", {"GET": lambda _: {"oauth_enabled": False}}, PUBLIC),
 )

@@ -17,6 +17,7 @@ from ...server.sasl import Peer
 from ..errors import not_authorised, not_found, or_not_found
 from ..lists import detailed, listed, paged
 from ..node import Node
+from ..permissions import MANAGEMENT, MONITORED_VHOSTS, Permission
 from ..request import ApiRequest, Resource
 from ..to_json import OMITTED, Fields, Row, as_json, row_of
 
@@ -125,27 +126,38 @@ def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
 
 
 def _visible(request: ApiRequest) -> list[Connection]:
-    """Return the user's own connections, or all connections if the user has the
-    `monitoring` tag.
-    """
-    vhosts = request.vhosts("administrator" if "vhost" in request.names else "monitoring")
-    found, login = connections_of(vhosts), request.login
+    """Return the user's own connections, or all if the user has the `monitoring` tag."""
+    found, login = connections_of(request.vhosts()), request.login
     return [each for each in found if login.has("monitoring") or each.user == login.name]
 
 
 def _find(request: ApiRequest) -> Connection:
     for each in request.broker.connections():
         if each._address == request.names["connection"]:
-            if each.user != request.login.name and not request.login.has("monitoring"):
-                raise not_authorised("User not authorised to access object")
             return each
     raise not_found()
 
 
-def _of_user(request: ApiRequest) -> list[Connection]:
-    if request.names["user"] != request.login.name:
-        request.login.ensure("monitoring")
+def _selected(request: ApiRequest) -> list[Connection]:
+    """Return the connection that the path names, or the connections of its user."""
+    if "connection" in request.names:
+        return [_find(request)]
     return [each for each in _visible(request) if each.user == request.names["user"]]
+
+
+def _ensure_may_see(request: ApiRequest) -> None:
+    login = request.login
+    if "user" in request.names:
+        if request.names["user"] != login.name:
+            login.ensure("monitoring")
+    elif _find(request).user != login.name and not login.has("monitoring"):
+        raise not_authorised("User not authorised to access object")
+
+
+def _ensure_may_close(request: ApiRequest) -> None:
+    _ensure_may_see(request)
+    if any(each.user != request.login.name for each in _selected(request)):
+        request.login.ensure("administrator")
 
 
 def _connections(request: ApiRequest) -> object:
@@ -159,21 +171,14 @@ def _connection(request: ApiRequest) -> object:
 def _connections_of_user(request: ApiRequest) -> object:
     fields = connection_fields(request.node)
     chosen = {name: fields[name] for name in ("name", "node", "vhost", "user")}
-    return listed(request, _of_user(request), chosen)
+    return listed(request, _selected(request), chosen)
 
 
 def _close(request: ApiRequest) -> None:
     reason = request.headers.get("x-reason", "Closed via management plugin")
-    found = _of_user(request) if "user" in request.names else [_find(request)]
-    if any(each.user != request.login.name for each in found):
-        request.login.ensure("administrator")
+    login = request.login  # another user may have connected since the permission was checked
+    found = [it for it in _selected(request) if it.user == login.name or login.has("administrator")]
     request.broker._model.close_connections(found, ConnectionForced(reason))
-
-
-def _sessions(request: ApiRequest) -> object:
-    """Return an empty list, because AMQP 1.0 sessions are not reported."""
-    _find(request)
-    return []
 
 
 # -- Channels
@@ -288,22 +293,26 @@ def _activity(consumer: Consumer) -> str:
 
 
 def _consumers(request: ApiRequest) -> object:
-    vhosts = request.vhosts("monitoring")
-    queues = [queue for vhost in vhosts for queue in list(vhost.queues.values())]
+    queues = [queue for vhost in request.vhosts() for queue in list(vhost.queues.values())]
     found = [consumer for queue in queues for consumer in queue.consumers.all]
     return listed(request, found, consumer_fields(request.node))
 
 
+SEE = Permission("management", sees_all="monitoring", check=_ensure_may_see)
+CLOSE = Permission("management", sees_all="monitoring", check=_ensure_may_close)
 RESOURCES = (
-    Resource("/connections", {"GET": _connections}),
-    Resource("/vhosts/{vhost}/connections", {"GET": _connections}),
-    Resource("/connections/username/{user}", {"GET": _connections_of_user, "DELETE": _close}),
-    Resource("/connections/{connection}", {"GET": _connection, "DELETE": _close}),
-    Resource("/connections/{connection}/channels", {"GET": _channels}),
-    Resource("/connections/{connection}/sessions", {"GET": _sessions}),
-    Resource("/channels", {"GET": _channels}),
-    Resource("/vhosts/{vhost}/channels", {"GET": _channels}),
-    Resource("/channels/{channel}", {"GET": _channel}),
-    Resource("/consumers", {"GET": _consumers}),
-    Resource("/consumers/{vhost}", {"GET": _consumers}),
+    Resource("/connections", {"GET": _connections}, MONITORED_VHOSTS),
+    Resource("/vhosts/{vhost}/connections", {"GET": _connections}, MANAGEMENT),
+    Resource("/connections/username/{user}", {"GET": _connections_of_user}, SEE),
+    Resource("/connections/username/{user}", {"DELETE": _close}, CLOSE),
+    Resource("/connections/{connection}", {"GET": _connection}, SEE),
+    Resource("/connections/{connection}", {"DELETE": _close}, CLOSE),
+    Resource("/connections/{connection}/channels", {"GET": _channels}, SEE),
+    # AMQP 1.0 sessions are not reported.
+    Resource("/connections/{connection}/sessions", {"GET": lambda _: []}, SEE),
+    Resource("/channels", {"GET": _channels}, MONITORED_VHOSTS),
+    Resource("/vhosts/{vhost}/channels", {"GET": _channels}, MANAGEMENT),
+    Resource("/channels/{channel}", {"GET": _channel}, MONITORED_VHOSTS),
+    Resource("/consumers", {"GET": _consumers}, MONITORED_VHOSTS),
+    Resource("/consumers/{vhost}", {"GET": _consumers}, MONITORED_VHOSTS),
 )

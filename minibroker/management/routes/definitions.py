@@ -10,6 +10,7 @@ from urllib.parse import quote
 from ...common.json_size import ensure_few_values
 from ..definitions import export_definitions, import_definitions, read_definitions
 from ..errors import bad_request
+from ..permissions import ADMINISTRATOR
 from ..request import ApiRequest, Resource, json_response
 
 MAX_VALUES = 3_000_000
@@ -79,9 +80,9 @@ PREVIEW = {"POST": partial(_import, dry_run=True)}
 import there.
 """
 RESOURCES = (
-    Resource("/definitions", {"GET": _export, "POST": _import}, "administrator"),
-    Resource("/all-configuration", {"GET": _export, "POST": _import}, "administrator"),
-    Resource("/definitions/{vhost}", {"GET": _export, "POST": _import}, "administrator"),
-    Resource("/definitions-preview", PREVIEW, "administrator"),
-    Resource("/definitions-preview/{vhost}", PREVIEW, "administrator"),
+    Resource("/definitions", {"GET": _export, "POST": _import}, ADMINISTRATOR),
+    Resource("/all-configuration", {"GET": _export, "POST": _import}, ADMINISTRATOR),
+    Resource("/definitions/{vhost}", {"GET": _export, "POST": _import}, ADMINISTRATOR),
+    Resource("/definitions-preview", PREVIEW, ADMINISTRATOR),
+    Resource("/definitions-preview/{vhost}", PREVIEW, ADMINISTRATOR),
 )

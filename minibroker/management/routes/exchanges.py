@@ -16,6 +16,7 @@ from ...model.vhost import VHost
 from ...wire.fields import Table
 from ..errors import not_found
 from ..lists import detailed, listed, paged
+from ..permissions import MANAGEMENT, Need, through_channel
 from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..samples import exchange_identity
 from ..to_json import OMITTED, Fields, Row, as_json, binding_row
@@ -196,20 +197,29 @@ def _unbind(request: ApiRequest) -> None:
         unbind(destination, source, binding.routing_key, binding.arguments)
 
 
-TO_QUEUE = "/bindings/{vhost}/e/{exchange}/q/{queue}"
-TO_EXCHANGE = "/bindings/{vhost}/e/{exchange}/e/{destination}"
+def _binding_resources(end: str, write: Need) -> list[Resource]:
+    path = "/bindings/{vhost}/e/{exchange}/" + end
+    may_bind = through_channel(write, Need("read", "exchange"))
+    return [
+        Resource(path, {"GET": _between}, MANAGEMENT),
+        Resource(path, {"POST": _bind}, may_bind),
+        Resource(path + "/{key}", {"GET": _binding}, MANAGEMENT),
+        Resource(path + "/{key}", {"DELETE": _unbind}, may_bind),
+    ]
 
+
+EXCHANGE = "/exchanges/{vhost}/{exchange}"
+CONFIGURE = through_channel(Need("configure", "exchange"))
 RESOURCES = (
-    Resource("/exchanges", {"GET": _exchanges}),
-    Resource("/exchanges/{vhost}", {"GET": _exchanges}),
-    Resource("/exchanges/{vhost}/{exchange}", {"GET": _exchange, "PUT": _put, "DELETE": _delete}),
-    Resource("/bindings", {"GET": _all_bindings}),
-    Resource("/bindings/{vhost}", {"GET": _all_bindings}),
-    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _to_destination}),
-    Resource("/exchanges/{vhost}/{exchange}/bindings/source", {"GET": _from_exchange}),
-    Resource("/exchanges/{vhost}/{exchange}/bindings/destination", {"GET": _to_destination}),
-    Resource(TO_QUEUE, {"GET": _between, "POST": _bind}),
-    Resource(TO_EXCHANGE, {"GET": _between, "POST": _bind}),
-    Resource(TO_QUEUE + "/{key}", {"GET": _binding, "DELETE": _unbind}),
-    Resource(TO_EXCHANGE + "/{key}", {"GET": _binding, "DELETE": _unbind}),
+    Resource("/exchanges", {"GET": _exchanges}, MANAGEMENT),
+    Resource("/exchanges/{vhost}", {"GET": _exchanges}, MANAGEMENT),
+    Resource(EXCHANGE, {"GET": _exchange}, MANAGEMENT),
+    Resource(EXCHANGE, {"PUT": _put, "DELETE": _delete}, CONFIGURE),
+    Resource("/bindings", {"GET": _all_bindings}, MANAGEMENT),
+    Resource("/bindings/{vhost}", {"GET": _all_bindings}, MANAGEMENT),
+    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _to_destination}, MANAGEMENT),
+    Resource(EXCHANGE + "/bindings/source", {"GET": _from_exchange}, MANAGEMENT),
+    Resource(EXCHANGE + "/bindings/destination", {"GET": _to_destination}, MANAGEMENT),
+    *_binding_resources("q/{queue}", Need("write", "queue")),
+    *_binding_resources("e/{destination}", Need("write", "destination")),
 )

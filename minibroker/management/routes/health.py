@@ -9,6 +9,7 @@ from ...server.protocols import PROTOCOLS
 from ...server.tls import ServerContext
 from ..errors import bad_request
 from ..from_json import is_number
+from ..permissions import MANAGEMENT, OWN_VHOSTS, Permission
 from ..request import ApiRequest, Handler, Resource, json_response
 
 OK = {"status": "ok"}
@@ -22,7 +23,6 @@ def _failed(reason: str, **more: object) -> object:
 
 def _aliveness(request: ApiRequest) -> object:
     """Check that a message could be published in the virtual host. As in RabbitMQ 4, none is."""
-    request.vhost()  # raises 404 if it does not exist
     with request.channel():
         blocked = request.broker.blocked
     return OK if blocked is None else _failed(blocked)
@@ -82,13 +82,14 @@ def _certificates(request: ApiRequest) -> object:
 
 
 def _check(name: str, handler: Handler = lambda _: OK) -> Resource:
-    return Resource(f"/health/checks/{name}", {"GET": handler})
+    any_vhost = Permission("management", sees_all="management")  # a check reveals nothing about it
+    return Resource(f"/health/checks/{name}", {"GET": handler}, any_vhost)
 
 
 RESOURCES = (
-    Resource("/aliveness-test/{vhost}", {"GET": _aliveness}),
-    Resource("/healthchecks/node", {"GET": _alarms}),
-    Resource("/healthchecks/node/{any_node}", {"GET": _alarms}),
+    Resource("/aliveness-test/{vhost}", {"GET": _aliveness}, OWN_VHOSTS),
+    Resource("/healthchecks/node", {"GET": _alarms}, MANAGEMENT),
+    Resource("/healthchecks/node/{any_node}", {"GET": _alarms}, MANAGEMENT),
     _check("alarms", _alarms),
     _check("local-alarms", _alarms),
     _check("virtual-hosts"),

@@ -14,7 +14,7 @@ from ...errors import NotAllowed
 from ...history import MessageHistory, Step, Trail
 from ...history.trail import STEPS_KEPT_PER_END
 from ...history.worker_copies import ends_retry_delay
-from ..errors import ApiError, bad_request, not_authorised
+from ..errors import ApiError, bad_request
 from ..from_json import is_number
 from ..journeys.celery_tasks import attach_reports
 from ..journeys.failures import failure_of, report_steps
@@ -25,8 +25,9 @@ from ..journeys.unroutable import explain_unroutable
 from ..journeys.visibility import Journey, Viewer
 from ..message_content import content_of, preview, typed_headers
 from ..message_filter import MessageFilter
+from ..permissions import OWN_VHOSTS, Need, Permission
 from ..publish_times import publish_time
-from ..request import NO_ACCESS, ApiRequest, ApiResponse, Resource
+from ..request import ApiRequest, ApiResponse, Resource
 from ..resending import resend, resend_target
 from ..task_reports import failure_row
 from ..tasks import task_of
@@ -61,13 +62,11 @@ def _snapshot(request: ApiRequest, history: MessageHistory | None) -> Snapshot:
 
 
 def _viewers(request: ApiRequest) -> dict[str, Viewer]:
-    """Return the user's permissions in each requested virtual host. No tag replaces them."""
+    """Return the user's permissions in each requested virtual host."""
     found = {}
     for vhost in request.vhosts():
         with suppress(NotAllowed):
             found[vhost.name] = Viewer(vhost, request.access(vhost))
-    if "vhost" in request.names and not found:
-        raise not_authorised(NO_ACCESS)
     return found
 
 
@@ -204,7 +203,8 @@ def _row(journey: Journey, with_traceback: bool = False) -> Row:
 
 def _journey(request: ApiRequest) -> Journey:
     """Return the journey that the path names. A hidden one is reported like an evicted one."""
-    viewer, text = _viewers(request)[request.names["vhost"]], request.names["id"]
+    vhost, text = request.vhost(), request.names["id"]
+    viewer = Viewer(vhost, request.access(vhost))
     history = request.broker._message_history
     if history is None:
         raise ApiError(404, "not_found", "the message history is off")
@@ -316,10 +316,12 @@ def _resend(request: ApiRequest) -> object:
     return resend(request, _complete(journey).message, _resend_target(journey))
 
 
+# Read permissions determine which messages exist for a user: see `Viewer`.
+RESEND = Permission("management", channel_needs=(Need("write", "target"),), sees_all=None)
 RESOURCES = (
-    Resource("/history", {"GET": _list}),
-    Resource("/history/{vhost}", {"GET": _list}),
-    Resource("/history/{vhost}/{id}", {"GET": _details}),
-    Resource("/history/{vhost}/{id}/body", {"GET": _body}),
-    Resource("/history/{vhost}/{id}/resend", {"POST": _resend}),
+    Resource("/history", {"GET": _list}, OWN_VHOSTS),
+    Resource("/history/{vhost}", {"GET": _list}, OWN_VHOSTS),
+    Resource("/history/{vhost}/{id}", {"GET": _details}, OWN_VHOSTS),
+    Resource("/history/{vhost}/{id}/body", {"GET": _body}, OWN_VHOSTS),
+    Resource("/history/{vhost}/{id}/resend", {"POST": _resend}, RESEND),
 )

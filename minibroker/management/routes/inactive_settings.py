@@ -6,6 +6,7 @@ from ...common.unix_time import utc_datetime
 from ...model.inactive import parameter_warning, policy_warning
 from ..inactive import log_warnings, stored_warnings
 from ..lists import listed
+from ..permissions import MANAGEMENT
 from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..to_json import Row
 
@@ -77,9 +78,9 @@ def _federation_links(request: ApiRequest) -> object:
 
 
 RESOURCES = (
-    Resource("/inactive-settings", {"GET": _warnings}),
-    Resource("/shovels", {"GET": _shovels}),
-    Resource("/shovels/{vhost}", {"GET": _shovels}),
-    Resource("/federation-links", {"GET": _federation_links}),
-    Resource("/federation-links/{vhost}", {"GET": _federation_links}),
+    Resource("/inactive-settings", {"GET": _warnings}, MANAGEMENT),
+    Resource("/shovels", {"GET": _shovels}, MANAGEMENT),
+    Resource("/shovels/{vhost}", {"GET": _shovels}, MANAGEMENT),
+    Resource("/federation-links", {"GET": _federation_links}, MANAGEMENT),
+    Resource("/federation-links/{vhost}", {"GET": _federation_links}, MANAGEMENT),
 )

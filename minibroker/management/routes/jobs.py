@@ -10,7 +10,8 @@ from ...common.job_requests import STATES, WAITING, Failures, JobRequest, Operat
 from ...model.contents import JobResult, Peek
 from ...model.jobs import JobQueue, check_access
 from ..message_rows import RowFormat
-from ..request import ApiRequest, Resource
+from ..permissions import Need, through_channel
+from ..request import ApiRequest, Handler, Resource
 from ..to_json import Row
 from .messages import page_range, page_row
 
@@ -28,7 +29,7 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
         return result | {"counts": JobQueue.find(request.vhost(), queue).counts()}
 
 
-def _change_job(request: ApiRequest, operation: Operation, done: str) -> object:
+def _change_job(operation: Operation, done: str, request: ApiRequest) -> object:
     request.body.ensure_keys("message_id")
     change = JobRequest(operation, request.names["queue"], request.body.text("message_id"))
     return {done: bool(_perform(request, change))}
@@ -51,16 +52,17 @@ def _perform(request: ApiRequest, job_request: JobRequest) -> JobResult:
     return request.broker.contents._run_job_request(job_request, vhost.name)
 
 
-def _change(operation: Operation, done: str) -> Resource:
-    handler = partial(_change_job, operation=operation, done=done)
-    return Resource(f"/queues/{{vhost}}/{{queue}}/{operation}", {"POST": handler})
+def _row(end: str, handler: Handler, *more: Need) -> Resource:
+    """Return a route. `check_access` also requires read permission on the queue of failed jobs."""
+    permission = through_channel(Need("read", "queue"), *more)
+    return Resource("/queues/{vhost}/{queue}/" + end, {"POST": handler}, permission)
 
 
 RESOURCES = (
-    Resource("/queues/{vhost}/{queue}/jobs", {"POST": _jobs}),
-    Resource("/queues/{vhost}/{queue}/delayed", {"POST": partial(_jobs, state="delayed")}),
-    Resource("/queues/{vhost}/{queue}/purge-jobs", {"POST": _purge_jobs}),
-    _change("cancel", "cancelled"),
-    _change("retry", "retried"),
-    _change("discard", "discarded"),
+    _row("jobs", _jobs),
+    _row("delayed", partial(_jobs, state="delayed")),
+    _row("purge-jobs", _purge_jobs),
+    _row("cancel", partial(_change_job, "cancel", "cancelled")),
+    _row("retry", partial(_change_job, "retry", "retried"), Need("write", "amq.default")),
+    _row("discard", partial(_change_job, "discard", "discarded")),
 )

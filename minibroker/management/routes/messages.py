@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 from ...common.unix_time import utc_datetime
 from ...model.channel import Channel
@@ -25,6 +25,7 @@ from ..errors import ApiError, bad_request
 from ..from_json import JsonObject, wrong_type
 from ..message_filter import MessageFilter
 from ..message_rows import RowFormat
+from ..permissions import MANAGEMENT, Need, Permission, through_channel
 from ..publish_times import QueuedTimes
 from ..publishing import payload_of, publish
 from ..request import DEFAULT_EXCHANGE, MAX_BODY, ApiRequest, Resource
@@ -72,7 +73,6 @@ def _publish_limits(request: ApiRequest) -> object:
 
 def _resend(request: ApiRequest) -> object:
     queue, vhost = request.queue().name, request.names["vhost"]
-    _ensure_access(request, "read", "queue", queue)
     number = request.parse_large_body().number("number")
     found = request.broker.contents.find(queue, number, vhost=vhost)
     if found is None:
@@ -178,11 +178,20 @@ class _Search:
         return {"undated": self._undated} if self.criteria.query or self.criteria.period else {}
 
 
+def _validate_peek(request: ApiRequest) -> None:
+    is_queue = "queue" in request.names
+    (request.queue if is_queue else request.exchange)()
+    shown = RowFormat.from_fields(request.body)
+    MessageFilter.from_fields(request.body.fields)
+    page_range(request, shown)
+    if is_queue:
+        request.body.number("number", None)
+
+
 def _peek(request: ApiRequest) -> object:
     queue, contents = request.queue().name, request.broker.contents
     shown, search = RowFormat.from_fields(request.body), _Search(request)
     page, number = _page(request, shown, search), request.body.number("number", None)
-    _ensure_access(request, "read", "queue", queue)
     if number is None:
         found = contents.peek(queue, unacked=request.body.flag("unacked"), **page)
     else:
@@ -195,7 +204,6 @@ def _peek_held(request: ApiRequest) -> object:
     exchange, shown = request.exchange().name, RowFormat.from_fields(request.body)
     search = _Search(request)
     page = _page(request, shown, search)
-    _ensure_access(request, "read", "exchange", exchange)
     found = request.broker.contents.peek_held(exchange, **page)
     return page_row(found, shown, request.vhost()) | search.response_fields()
 
@@ -254,34 +262,38 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
 # -- Move, copy, requeue and delete
 
 
-def _send(request: ApiRequest, copy: bool) -> object:
+def _source_and_target(request: ApiRequest) -> tuple[str, dict[str, Any]]:
     queue = request.queue().name
     target = {name: request.body.text(name, None) for name in ("to", "exchange", "routing_key")}
     if target["exchange"] == DEFAULT_EXCHANGE:
         target["exchange"] = ""
-    _ensure_access(request, "read", "queue", queue)
-    _ensure_access(request, "write", "exchange", target["exchange"] or "")
+    return queue, target
+
+
+def _send(request: ApiRequest, copy: bool) -> object:
+    queue, target = _source_and_target(request)
     contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
     send = contents.copy if copy else contents.move
     return result_row(send(queue, **target, **_selection(request)))
 
 
 def _requeue(request: ApiRequest, dry_run: bool) -> object:
-    queue = request.queue().name
-    _ensure_access(request, "read", "queue", queue)
-    _ensure_access(request, "write", "exchange", "")
-    origin = request.body.text("origin", None)
+    queue, origin = request.queue().name, request.body.text("origin", None)
     contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
     return requeue_row(
         contents.requeue(queue, origin=origin, dry_run=dry_run, **_selection(request))
     )
 
 
-def _delete(request: ApiRequest) -> object:
+def _source_and_numbers(request: ApiRequest) -> tuple[str, list[int]]:
     queue, numbers = request.queue().name, _selection(request)["numbers"]
     if numbers is None:
         raise bad_request("numbers is required; to delete all messages, use DELETE …/contents")
-    _ensure_access(request, "read", "queue", queue)
+    return queue, numbers
+
+
+def _delete(request: ApiRequest) -> object:
+    queue, numbers = _source_and_numbers(request)
     return result_row(request.broker.contents.delete(queue, numbers, vhost=request.names["vhost"]))
 
 
@@ -308,32 +320,25 @@ def result_row(moved: Moved) -> Row:
     return {"count": moved.count, "left": left}
 
 
-def _ensure_access(
-    request: ApiRequest,
-    verb: Literal["read", "write"],
-    kind: Literal["queue", "exchange"],
-    name: str,
-) -> None:
-    """Raise `AccessRefused` if the user lacks the permission that AMQP would require.
-
-    Write permission on the default exchange allows writing to any queue.
-    """
-    with request.channel() as channel:
-        channel.connection.access.check(verb, kind, name)
-
-
+QUEUE, EXCHANGE = "/queues/{vhost}/{queue}", "/exchanges/{vhost}/{exchange}"
+READ_QUEUE, WRITE_TARGET = Need("read", "queue"), Need("write", "target")
+READ = Permission("management", needs=(READ_QUEUE,))
+READ_HELD = Permission("management", needs=(Need("read", "exchange"),))
+SEND = Permission("management", needs=(READ_QUEUE, WRITE_TARGET))
+RESEND = Permission("management", needs=(READ_QUEUE,), channel_needs=(WRITE_TARGET,))
+REQUEUE = Permission("management", needs=(READ_QUEUE, Need("write", "amq.default")))
 RESOURCES = (
-    Resource("/publish-limits", {"GET": _publish_limits}),
-    Resource("/exchanges/{vhost}/{exchange}/publish", {"POST": _publish}),
-    Resource("/queues/{vhost}/{queue}/get", {"POST": _get}),
-    Resource("/queues/{vhost}/{queue}/peek", {"POST": _peek}),
-    Resource("/queues/{vhost}/{queue}/resend", {"POST": _resend}),
-    Resource("/queues/{vhost}/{queue}/move", {"POST": partial(_send, copy=False)}),
-    Resource("/queues/{vhost}/{queue}/copy", {"POST": partial(_send, copy=True)}),
-    Resource("/queues/{vhost}/{queue}/requeue", {"POST": partial(_requeue, dry_run=False)}),
+    Resource("/publish-limits", {"GET": _publish_limits}, MANAGEMENT),
+    Resource(EXCHANGE + "/publish", {"POST": _publish}, through_channel(Need("write", "exchange"))),
+    Resource(QUEUE + "/get", {"POST": _get}, through_channel(READ_QUEUE)),
+    Resource(QUEUE + "/peek", {"POST": _peek}, READ, _validate_peek),
+    Resource(QUEUE + "/resend", {"POST": _resend}, RESEND),
+    Resource(QUEUE + "/move", {"POST": partial(_send, copy=False)}, SEND, _source_and_target),
+    Resource(QUEUE + "/copy", {"POST": partial(_send, copy=True)}, SEND, _source_and_target),
+    Resource(QUEUE + "/requeue", {"POST": partial(_requeue, dry_run=False)}, REQUEUE),
     # Not a field of `requeue`, which an older broker would ignore.
-    Resource("/queues/{vhost}/{queue}/requeue-plan", {"POST": partial(_requeue, dry_run=True)}),
-    Resource("/queues/{vhost}/{queue}/delete", {"POST": _delete}),
-    Resource("/exchanges/{vhost}/{exchange}/peek", {"POST": _peek_held}),
-    Resource("/exchanges/{vhost}/{exchange}/explain", {"POST": _explain}),
+    Resource(QUEUE + "/requeue-plan", {"POST": partial(_requeue, dry_run=True)}, REQUEUE),
+    Resource(QUEUE + "/delete", {"POST": _delete}, READ, _source_and_numbers),
+    Resource(EXCHANGE + "/peek", {"POST": _peek_held}, READ_HELD, _validate_peek),
+    Resource(EXCHANGE + "/explain", {"POST": _explain}, MANAGEMENT),
 )

@@ -28,6 +28,7 @@ from ...model.statistics import SIZE_BUCKETS, Counts, queue_counts, sum_counts, 
 from ...model.vhost import VHost
 from ..lists import map_under_lock
 from ..node import Node
+from ..permissions import MONITORING
 from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Fields, row_of
 from .connections import (
@@ -496,4 +497,4 @@ def resources(node: Node) -> list[Resource]:
         body = _render(metrics, path, QueryParams(request.query_string))
         return ApiResponse(200, body, CONTENT_TYPE)
 
-    return [Resource(path, {"GET": partial(answer, path)}, "monitoring") for path in PATHS]
+    return [Resource(path, {"GET": partial(answer, path)}, MONITORING) for path in PATHS]

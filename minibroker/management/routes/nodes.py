@@ -18,6 +18,7 @@ from ...model.flow_control import DISK, DISK_WATERMARK, MEMORY, MEMORY_WATERMARK
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
+from ..permissions import MONITORING
 from ..process import memory_used, open_files
 from ..request import ApiRequest, Handler, Resource
 from ..to_json import Row
@@ -149,11 +150,11 @@ ATTEMPTS: dict[str, Handler] = {
     "DELETE": _reset_attempts,
 }
 RESOURCES = (
-    Resource("/nodes", {"GET": _nodes}, "monitoring"),
-    Resource("/nodes/{node}", {"GET": _node}, "monitoring"),
-    Resource("/nodes/{node}/memory", {"GET": _memory}, "monitoring"),
-    Resource("/nodes/{node}/memory/relative", {"GET": _relative_memory}, "monitoring"),
-    Resource("/auth/attempts/{node}", ATTEMPTS, "monitoring"),
+    Resource("/nodes", {"GET": _nodes}, MONITORING),
+    Resource("/nodes/{node}", {"GET": _node}, MONITORING),
+    Resource("/nodes/{node}/memory", {"GET": _memory}, MONITORING),
+    Resource("/nodes/{node}/memory/relative", {"GET": _relative_memory}, MONITORING),
+    Resource("/auth/attempts/{node}", ATTEMPTS, MONITORING),
     # RabbitMQ counts attempts by source only if `track_auth_attempt_source` is set.
-    Resource("/auth/attempts/{node}/source", ATTEMPTS | {"GET": lambda _: []}, "monitoring"),
+    Resource("/auth/attempts/{node}/source", ATTEMPTS | {"GET": lambda _: []}, MONITORING),
 )

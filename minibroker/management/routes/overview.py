@@ -14,6 +14,7 @@ from ...model.vhost import VHost
 from ...version import __version__
 from ..lists import detailed
 from ..login import log_in
+from ..permissions import ADMINISTRATOR, MANAGEMENT, MONITORED_VHOSTS, PUBLIC
 from ..rates import message_totals
 from ..request import ApiRequest, ApiResponse, Resource
 from ..samples import OVERVIEW
@@ -31,7 +32,7 @@ PORT_KEYS = {
 
 
 def _overview(request: ApiRequest) -> object:
-    node, vhosts, profile = request.node, request.vhosts("monitoring"), request.broker.profile
+    node, vhosts, profile = request.node, request.vhosts(), request.broker.profile
     row: Row = {
         "minibroker_version": __version__,
         "management_version": profile.version,
@@ -143,11 +144,11 @@ def _reset(request: ApiRequest) -> None:
 
 
 RESOURCES = (
-    Resource("/login", {"POST": _check_login}, required_tag=None),
-    Resource("/overview", {"GET": _overview}),
-    Resource("/whoami", {"GET": _whoami}),
-    Resource("/version", {"GET": _version}, required_tag=None),
-    Resource("/config/effective", {"GET": _effective_config}, "administrator"),
-    Resource("/reset", {"DELETE": _reset}, "administrator"),
-    Resource("/reset/{node}", {"DELETE": _reset}, "administrator"),
+    Resource("/login", {"POST": _check_login}, PUBLIC),
+    Resource("/overview", {"GET": _overview}, MONITORED_VHOSTS),
+    Resource("/whoami", {"GET": _whoami}, MANAGEMENT),
+    Resource("/version", {"GET": _version}, PUBLIC),
+    Resource("/config/effective", {"GET": _effective_config}, ADMINISTRATOR),
+    Resource("/reset", {"DELETE": _reset}, ADMINISTRATOR),
+    Resource("/reset/{node}", {"DELETE": _reset}, ADMINISTRATOR),
 )

@@ -7,6 +7,7 @@ from ...model.inactive import PLUGIN_COMPONENTS, global_parameter_warning, param
 from ..errors import bad_request, or_not_found
 from ..inactive import marked
 from ..lists import detailed, listed
+from ..permissions import ADMINISTRATOR, MANAGEMENT, POLICYMAKER
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import VHOST_LIMITS, Row, parameter_rows
 from .inactive_settings import put_response_with_warning
@@ -33,13 +34,18 @@ def _parameter(request: ApiRequest) -> object:
     return detailed(request, marked(or_not_found(_find_parameter(request))))
 
 
+def _validate_put(request: ApiRequest) -> None:
+    component = request.names["component"]
+    if component in PLUGIN_COMPONENTS:
+        request.body.ensure_keys("value")
+    elif component != "vhost-limits":
+        raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
+
+
 def _put_parameter(request: ApiRequest) -> object:
     component, name = request.names["component"], request.names["name"]
     if component == "vhost-limits":
         return _put_limits(request)
-    if component not in PLUGIN_COMPONENTS:
-        raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
-    request.body.ensure_keys("value")
     existed, vhost = _find_parameter(request) is not None, request.vhost().name
     value = request.body.fields["value"]
     if not isinstance(value, dict | list):
@@ -111,18 +117,19 @@ def _cluster_name(request: ApiRequest) -> object:
 
 
 def _rename_cluster(request: ApiRequest) -> None:
-    request.login.ensure("administrator")
     request.broker._store_parameter("", "cluster_name", request.body.text("name"), vhost=None)
 
 
-PARAMETER = {"GET": _parameter, "PUT": _put_parameter, "DELETE": _delete_parameter}
+PARAMETER = "/parameters/{component}/{vhost}/{name}"
 GLOBAL_PARAMETER = {"GET": _global_parameter, "PUT": _put_global, "DELETE": _delete_global}
 RESOURCES = (
-    Resource("/parameters", {"GET": _parameters}, "policymaker"),
-    Resource("/parameters/{component}", {"GET": _parameters}, "policymaker"),
-    Resource("/parameters/{component}/{vhost}", {"GET": _parameters}, "policymaker"),
-    Resource("/parameters/{component}/{vhost}/{name}", PARAMETER, "policymaker"),
-    Resource("/global-parameters", {"GET": _global_parameters}, "policymaker"),
-    Resource("/global-parameters/{name}", GLOBAL_PARAMETER, "policymaker"),
-    Resource("/cluster-name", {"GET": _cluster_name, "PUT": _rename_cluster}),
+    Resource("/parameters", {"GET": _parameters}, POLICYMAKER),
+    Resource("/parameters/{component}", {"GET": _parameters}, POLICYMAKER),
+    Resource("/parameters/{component}/{vhost}", {"GET": _parameters}, POLICYMAKER),
+    Resource(PARAMETER, {"GET": _parameter, "DELETE": _delete_parameter}, POLICYMAKER),
+    Resource(PARAMETER, {"PUT": _put_parameter}, POLICYMAKER, _validate_put),
+    Resource("/global-parameters", {"GET": _global_parameters}, POLICYMAKER),
+    Resource("/global-parameters/{name}", GLOBAL_PARAMETER, POLICYMAKER),
+    Resource("/cluster-name", {"GET": _cluster_name}, MANAGEMENT),
+    Resource("/cluster-name", {"PUT": _rename_cluster}, ADMINISTRATOR),
 )

@@ -10,7 +10,7 @@ from ..errors import bad_request, not_found, or_not_found
 from ..from_json import wrong_type
 from ..inactive import marked
 from ..lists import detailed, listed
-from ..login import Tag
+from ..permissions import ADMINISTRATOR, MANAGEMENT, POLICYMAKER, Permission
 from ..request import ApiRequest, Resource
 from ..to_json import Row, policy_row, policy_rows
 from .inactive_settings import put_response_with_warning
@@ -58,17 +58,17 @@ def _delete(operator: bool, request: ApiRequest) -> None:
         raise not_found()
 
 
-def _resources(path: str, needs: Tag, operator: bool) -> list[Resource]:
+def _resources(path: str, permission: Permission, operator: bool) -> list[Resource]:
     of_one = {"GET": _policy, "PUT": _put, "DELETE": _delete}
     methods = {method: partial(handler, operator) for method, handler in of_one.items()}
     return [
-        Resource(path, {"GET": partial(_policies, operator)}),
-        Resource(path + "/{vhost}", {"GET": partial(_policies, operator)}),
-        Resource(path + "/{vhost}/{policy}", methods, needs),
+        Resource(path, {"GET": partial(_policies, operator)}, MANAGEMENT),
+        Resource(path + "/{vhost}", {"GET": partial(_policies, operator)}, MANAGEMENT),
+        Resource(path + "/{vhost}/{policy}", methods, permission),
     ]
 
 
 RESOURCES = (
-    *_resources("/policies", "policymaker", operator=False),
-    *_resources("/operator-policies", "administrator", operator=True),
+    *_resources("/policies", POLICYMAKER, operator=False),
+    *_resources("/operator-policies", ADMINISTRATOR, operator=True),
 )

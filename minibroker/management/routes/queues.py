@@ -16,6 +16,7 @@ from ...model.statistics import queue_counts
 from ..body_sizes import body_sizes, unacked_by_queue
 from ..lists import detailed, paged
 from ..node import Node
+from ..permissions import MANAGEMENT, Need, through_channel
 from ..rates import unacked
 from ..request import ApiRequest, Resource, put_response
 from ..samples import queue_identity
@@ -225,13 +226,16 @@ def _purge(request: ApiRequest) -> None:
         channel.purge_queue(name)
 
 
+CONFIGURE = through_channel(Need("configure", "queue"))
+PURGE = through_channel(Need("read", "queue"))
 LISTS = (
-    Resource("/queues", {"GET": _queues}),
-    Resource("/queues/{vhost}", {"GET": _queues}),
+    Resource("/queues", {"GET": _queues}, MANAGEMENT),
+    Resource("/queues/{vhost}", {"GET": _queues}, MANAGEMENT),
 )
 RESOURCES = (
-    Resource("/queues/detailed", {"GET": _queues}),
+    Resource("/queues/detailed", {"GET": _queues}, MANAGEMENT),
     *LISTS,
-    Resource("/queues/{vhost}/{queue}", {"GET": _queue, "PUT": _put, "DELETE": _delete}),
-    Resource("/queues/{vhost}/{queue}/contents", {"DELETE": _purge}),
+    Resource("/queues/{vhost}/{queue}", {"GET": _queue}, MANAGEMENT),
+    Resource("/queues/{vhost}/{queue}", {"PUT": _put, "DELETE": _delete}, CONFIGURE),
+    Resource("/queues/{vhost}/{queue}/contents", {"DELETE": _purge}, PURGE),
 )

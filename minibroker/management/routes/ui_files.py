@@ -106,10 +106,12 @@ REFERENCE = """<!doctype html>
 
 def reference(resources: Iterable[Resource]) -> Route:
     """Return the route that lists all API paths. It requires no login."""
+    methods: dict[tuple[str, str], list[str]] = {}
+    for each in resources:
+        methods.setdefault((each.path, each.permission.tag or "no login"), []).extend(each.methods)
     rows = [
-        f"<tr><td><code>{escape(each.path)}</code><td>{', '.join(each.methods)}"
-        f"<td>{each.required_tag or 'no login'}"
-        for each in resources
+        f"<tr><td><code>{escape(path)}</code><td>{', '.join(names)}<td>{tag}"
+        for (path, tag), names in methods.items()
     ]
     content = REFERENCE.format(rows="\n".join(rows))
     return Route("/api", lambda _: Response(content, headers=HEADERS, media_type="text/html"))

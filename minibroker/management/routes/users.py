@@ -17,6 +17,7 @@ from ...model.users import User
 from ..errors import bad_request, not_found
 from ..from_json import JsonObject
 from ..lists import detailed, listed, paged
+from ..permissions import ADMINISTRATOR
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VERBS, Row, permission_rows, topic_permission_rows, user_row
 
@@ -244,4 +245,4 @@ ROUTES: dict[str, dict[str, Handler]] = {
         "DELETE": _delete_topics,
     },
 }
-RESOURCES = [Resource(path, methods, "administrator") for path, methods in ROUTES.items()]
+RESOURCES = [Resource(path, methods, ADMINISTRATOR) for path, methods in ROUTES.items()]

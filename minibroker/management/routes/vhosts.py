@@ -15,6 +15,7 @@ from ...server.protocol import server_connection_of
 from ...server.sasl import Peer
 from ..errors import ApiError, bad_request
 from ..lists import detailed, paged
+from ..permissions import ADMINISTRATOR, MONITORED_VHOSTS, Permission
 from ..rates import message_totals
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..samples import vhost_identity
@@ -56,7 +57,7 @@ def _peers(vhost: VHost) -> list[Peer]:
 
 
 def _vhosts(request: ApiRequest) -> object:
-    return paged(request, request.vhosts("monitoring"), _fields(request))
+    return paged(request, request.vhosts(), _fields(request))
 
 
 def _vhost(request: ApiRequest) -> object:
@@ -105,7 +106,7 @@ def _start(request: ApiRequest) -> None:
 
 
 def _limits(request: ApiRequest) -> object:
-    found = {vhost.name: vhost_limits(vhost) for vhost in request.vhosts("monitoring")}
+    found = {vhost.name: vhost_limits(vhost) for vhost in request.vhosts()}
     return [{"vhost": name, "value": limits} for name, limits in found.items() if limits]
 
 
@@ -114,7 +115,6 @@ def _put_limit(request: ApiRequest) -> None:
 
 
 def _set_limit(request: ApiRequest, value: int | None = None) -> None:
-    request.login.ensure("administrator")
     name, vhost = request.names["limit"], request.vhost()
     if name not in VHOST_LIMITS:
         raise bad_request(f"unknown virtual host limit {name!r}")
@@ -122,13 +122,19 @@ def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     request.broker.set_limits(vhost.name, **limits)
 
 
+LIMIT = "/vhost-limits/{vhost}/{limit}"
+SETS_LIMIT = Permission(
+    "management", sees_all="management", check=lambda it: it.login.ensure("administrator")
+)
+"""Requires the `administrator` tag, but reports an invalid value first."""
 PROTECTION: dict[str, Handler] = {"POST": _protect, "DELETE": partial(_protect, protected=False)}
 RESOURCES = (
-    Resource("/vhosts", {"GET": _vhosts}),
-    Resource("/vhosts/{vhost}", {"GET": _vhost, "PUT": _put, "DELETE": _delete}, "administrator"),
-    Resource("/vhosts/{vhost}/start/{any_node}", {"POST": _start}, "administrator"),
-    Resource("/vhosts/{vhost}/deletion/protection", PROTECTION, "administrator"),
-    Resource("/vhost-limits", {"GET": _limits}),
-    Resource("/vhost-limits/{vhost}", {"GET": _limits}),
-    Resource("/vhost-limits/{vhost}/{limit}", {"PUT": _put_limit, "DELETE": _set_limit}),
+    Resource("/vhosts", {"GET": _vhosts}, MONITORED_VHOSTS),
+    Resource("/vhosts/{vhost}", {"GET": _vhost, "PUT": _put, "DELETE": _delete}, ADMINISTRATOR),
+    Resource("/vhosts/{vhost}/start/{any_node}", {"POST": _start}, ADMINISTRATOR),
+    Resource("/vhosts/{vhost}/deletion/protection", PROTECTION, ADMINISTRATOR),
+    Resource("/vhost-limits", {"GET": _limits}, MONITORED_VHOSTS),
+    Resource("/vhost-limits/{vhost}", {"GET": _limits}, MONITORED_VHOSTS),
+    Resource(LIMIT, {"PUT": _put_limit}, SETS_LIMIT, lambda it: it.body.number("value")),
+    Resource(LIMIT, {"DELETE": _set_limit}, ADMINISTRATOR),
 )
