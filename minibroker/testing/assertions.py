@@ -26,8 +26,14 @@ from .negative import (
     type_problems,
 )
 from .waiting.deadline import Deadline
-from .watching.bodies import decoded, decompressed
-from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
+from .watching.messages import (
+    DeadMessage,
+    MessageView,
+    PublishedMessage,
+    QueuedMessage,
+    decoded,
+    decompressed,
+)
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}

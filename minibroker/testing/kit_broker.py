@@ -27,8 +27,7 @@ from ..snapshots import Snapshot, apply, take
 from ..snapshots.to_broker import close_all
 from ..storage.segments import FileSystem
 from .celery_pools import reset_celery_pools
-from .consumers.acks import patch_acks
-from .empty_queries import EmptyQueries
+from .consumers.run import patch_acks
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.fault import BrokerCalls
@@ -36,7 +35,7 @@ from .faults.faults import RefusingUsers
 from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
 from .faults.kill import KillSwitch
-from .kit_vhost import KitParts, VHostInspector
+from .kit_vhost import EmptyQueries, KitParts, VHostInspector
 from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected

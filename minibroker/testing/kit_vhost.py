@@ -8,7 +8,8 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from ..broker.broker import Broker
-from ..common.advice import warn_at
+from ..common.advice import caller_location, warn_at
+from ..model.broker_model import BrokerModel
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
 from ..model.queues import BaseQueue, Entry
@@ -17,9 +18,14 @@ from ..model.vhost import VHost
 from ..server import HostedServer
 from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
-from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
+from .assertions import (
+    Assertions,
+    QueueState,
+    build_criteria,
+    empty_query_warning,
+    missing_queue_message,
+)
 from .consumers import Consumers, VHostClients
-from .empty_queries import EmptyQueries, names_in
 from .faults import Faults
 from .faults.trigger import UnusedFault, describe_unused
 from .lint import Finding, lint
@@ -30,6 +36,54 @@ from .settling.settler import Settler, SettleRequest, checked_patterns
 from .waiting.activity import Activity, matches_any
 from .watching import Recorder, SentError
 from .watching.messages import DeadMessage, PublishedMessage, QueuedMessage, original_of
+
+NAME_FIELDS = ("exchange", "routing_key", "queue", "to")
+
+
+class EmptyQueries:
+    """Warns about queries, such as `dead_letters("ordres")`, that a wrong name made empty.
+
+    The check waits until the end of the test, because a test may poll for a queue or an exchange
+    that the application has yet to declare. Thread-safe.
+    """
+
+    def __init__(self, model: BrokerModel, recorder: Recorder) -> None:
+        self._model = model
+        self._recorder = recorder
+        self._queries: dict[
+            tuple[str, tuple[str, int], tuple[str, ...]], tuple[Mapping[str, object], FindProblems]
+        ] = {}
+        """The criteria and their check, by virtual host, calling line and the names in them."""
+
+    def add(self, vhost: str, criteria: Mapping[str, object], find: FindProblems) -> None:
+        """Record an empty query, if its criteria contain a name."""
+        if names := tuple(each for each in map(criteria.get, NAME_FIELDS) if isinstance(each, str)):
+            with self._model.lock:
+                self._queries[vhost, caller_location(), names] = criteria, find
+
+    def report(self, only_vhost: str | None = None) -> None:
+        """Check and discard the queries. Call this before the history is cleared."""
+        recorder = self._recorder
+        with self._model.lock:
+            for key in [each for each in self._queries if only_vhost in {None, each[0]}]:
+                (name, line, _), (criteria, find) = key, self._queries.pop(key)
+                if (vhost := self._model.vhosts.get(name)) is None:
+                    continue
+                problems = find(criteria, names_in(vhost, recorder), recorder.publications(name))
+                if text := empty_query_warning(criteria, problems):
+                    warn_at(text, line)
+
+
+def names_in(vhost: VHost, recorder: Recorder) -> Names:
+    """Return the exchanges and queues that have existed. Call with the broker's lock held."""
+    known = {"exchange": set(vhost.exchanges), "queue": set(vhost.queues)}
+    for where, kind, name in recorder.declared:
+        if where == vhost.name:
+            known[kind].add(name)
+    known["exchange"].update(each.exchange for each in recorder.publications(vhost.name))
+    for each in recorder.dead_letters(vhost.name):
+        known["queue"].update([each.queue, *each.to])
+    return Names(known["exchange"], known["queue"])
 
 
 class KitParts(NamedTuple):

@@ -23,7 +23,7 @@ from .formatting import (
 )
 from .matching import ANYTHING
 from .settling.settler import Settler
-from .waiting.in_flight import in_flight
+from .waiting.activity import in_flight
 from .watching import Recorder, Step, Trail
 from .watching.messages import PublishedMessage
 

@@ -1,4 +1,11 @@
-"""One run of a background consumer: its thread, its exceptions, and its end by a crash."""
+"""One run of a background consumer: its thread, its exceptions, and its end by a crash.
+
+A consumer crashes inside its client's ack call, before the code that follows the ack.
+An ack has no reply, so the handler would otherwise continue before the broker could apply a fault.
+While a crash is expected, the ack call therefore waits until the broker has processed the ack, and
+raises an exception if a fault has crashed the consumer. With a client whose ack method
+`libraries` does not list, the handler continues, and the consumer ends when it reconnects.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +14,14 @@ import concurrent.futures
 import inspect
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, TypeAlias
 
 from ..faults import Faults
+from ..libraries import ack_methods
 from ..patches.addresses import patch_sockets
 from ..patches.installer import Function, install
 from ..patches.origins import (
@@ -24,6 +32,7 @@ from ..patches.origins import (
     track_origins,
 )
 from ..waiting.deadline import Deadline
+from ..waiting.threads import running_loop
 from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
 from .handoffs import Handoffs
 
@@ -34,6 +43,9 @@ UNHANDLED_NOTE = (
     "A callback, task or thread of consumer {!r} did not handle this exception. If that is "
     "intended, pass expected_errors={} when you start the consumer."
 )
+ACK_TIMEOUT = 2.0
+"""Seconds to wait for an ack. A client may not send it before its handler returns."""
+ACK_POLL_INTERVAL = 0.0005
 
 
 @dataclass(slots=True, eq=False)
@@ -79,7 +91,7 @@ class ConsumerRun:
         self.acks_sent = self.acks_received = 0
         """The acks of the client and of the broker, counted while a crash is expected."""
         self.waits_for_acks = True
-        """Whether the client's ack call waits for the broker; see `acks`."""
+        """Whether the client's ack call waits for the broker; see `patch_acks`."""
         self._failed_tasks: list[tuple[Any, bool]] = []
         """The futures that have failed, each with whether the consumer was disrupted by then."""
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -274,3 +286,78 @@ def _is_unretrieved(future: Any) -> bool:
     if isinstance(future, _ObservedFuture):
         return not future.is_retrieved and future._exception is not None
     return bool(getattr(future, "_log_traceback", False))  # asyncio's own flag
+
+
+def patch_acks(holder: object) -> None:
+    """Wrap the ack methods of the imported clients, until `holder` is released."""
+    install(holder, [(kind, method, _wrap_ack) for kind, method in ack_methods()])
+
+
+class _PendingAck:
+    """An ack that the client has started to send."""
+
+    def __init__(self, run: ConsumerRun) -> None:
+        self._run = run
+        self._number = max(run.acks_sent, run.acks_received) + 1
+        self._deadline = Deadline(ACK_TIMEOUT)
+        self.sending: Awaitable[object] | None = None
+
+    def count(self) -> None:
+        self._run.acks_sent = max(self._run.acks_sent, self._number)
+
+    def is_processed(self) -> bool:
+        """Return whether to stop waiting. Raises an exception after a crash."""
+        run = self._run
+        if not self._deadline.remaining:
+            run.waits_for_acks = False
+        done = run.acks_received >= self._number or not run.waits_for_acks
+        done = done or not run.consumer.expects_crash
+        if run.crashed:  # checked last, because the fault may fire at any time
+            raise run.crash_error()
+        return done
+
+    async def _wait(self) -> None:
+        if self.sending is not None:
+            await self.sending
+        while not self.is_processed():  # noqa: ASYNC110 -- the broker is in another thread
+            await asyncio.sleep(ACK_POLL_INTERVAL)
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._wait().__await__()
+
+
+def _wrap_ack(real: Function) -> Function:
+    @wraps(real)
+    def ack(*arguments: Any, **options: Any) -> Any:
+        run = current_owner()
+        if not isinstance(run, ConsumerRun) or not (run.consumer.expects_crash or run.crashed):
+            return real(*arguments, **options)
+        thread = threading.current_thread()
+        run.acking.add(thread)
+        run.has_wrapped_ack = True
+        try:
+            return _ack_and_wait(run, partial(real, *arguments, **options))
+        finally:
+            run.acking.discard(thread)
+
+    return ack
+
+
+def _ack_and_wait(run: ConsumerRun, send: Callable[[], Any]) -> Any:
+    pending = _PendingAck(run)
+    try:
+        result = send()
+    except Exception:
+        if run.crashed:
+            raise run.crash_error() from None
+        raise
+    if inspect.isawaitable(result):
+        pending.count()
+        pending.sending = result
+        # Only a coroutine must be awaited; for other results, awaiting stays optional.
+        return pending._wait() if inspect.iscoroutine(result) else pending
+    if running_loop() is None:  # a loop would send the ack only after this call
+        pending.count()
+        while not pending.is_processed():
+            pending._deadline.pause(ACK_POLL_INTERVAL)
+    return result

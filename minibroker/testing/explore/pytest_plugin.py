@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, cast
 
 import pytest
+from _pytest.junitxml import xml_key
 
 from ...common.real_time import monotonic
 from ..formatting import pluralize
@@ -17,10 +18,9 @@ from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
 from .explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
-from .findings import Finding, format_report
+from .findings import Finding, by_cause, format_report
 from .options import Options, parse_settings
 from .proof import add_unproven
-from .pytest_junit import add_unproven_cases, properties_of
 from .pytest_runs import (
     ItemRunner,
     collect_garbage,
@@ -289,3 +289,35 @@ def _command(item: pytest.Item, case: str) -> str:
     options += [f"-o{each}" for each in overrides if each.startswith("minibroker_")]
     test = str(config.cwd_relative_nodeid(item.nodeid))
     return shlex.join(["pytest", test, *options, f"{CASE}={case}"])
+
+
+# -- JUnit XML
+
+
+def properties_of(result: Exploration) -> list[tuple[str, str]]:
+    """Return the properties for the test case of an explored test."""
+    blind = (("minibroker_blind", queue) for queue in result.blind_to)
+    obstacle = [("minibroker_not_explored", result.obstacle)] if result.obstacle else []
+    return [*map(_as_property, result.findings), *blind, *obstacle]
+
+
+def _as_property(finding: Finding) -> tuple[str, str]:
+    kind = "note" if finding.is_note else "accepted" if finding.is_accepted else "problem"
+    return f"minibroker_{kind}", f"{finding.cause} ({finding.subject}): {finding.command}"
+
+
+def add_unproven_cases(config: pytest.Config, unproven: list[Finding]) -> None:
+    """Add a test case for each unproven queue, which is known only after the last test.
+
+    Other plugins do not receive these reports, because no such test could be run again.
+    """
+    if (xml := config.stash.get(xml_key, None)) is None:
+        return
+    for group in by_cause(unproven):
+        name = f"unproven[{group[0].subject}]"
+        report = partial(pytest.TestReport, f"minibroker::{name}", ("minibroker", None, name), {})
+        problems = [each for each in group if each.is_problem]
+        text = format_report("Queue is", problems) if problems else None
+        xml.pytest_runtest_logreport(report("failed" if problems else "passed", text, "call"))
+        properties = list(map(_as_property, group))
+        xml.pytest_runtest_logreport(report("passed", None, "teardown", user_properties=properties))

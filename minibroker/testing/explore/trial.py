@@ -24,8 +24,7 @@ from ..watching import SentError
 from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
 from .application import Application, RestartLosses
 from .control import Control
-from .failures import Event, Point
-from .jobs import Jobs
+from .failures import Event, Jobs, Point
 from .options import Options
 from .places import Places
 from .publishes import Publishes

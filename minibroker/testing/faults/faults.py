@@ -26,8 +26,7 @@ from ..waiting.activity import Activity, Busy
 from ..watching.messages import original_of
 from .after_handler import AfterHandlerFaults
 from .case import CRASHED, KINDS, Case, Kind
-from .delays import DelayedConfirms, PublisherBlock
-from .downtime import Downtime
+from .delays import DelayedConfirms, Downtime, PublisherBlock
 from .fault import LOSE_PUBLISH, BrokerCalls, Fault, FaultTools, LoginRefusal, error_for_code
 from .faulty_socket import ClientSockets, Split, abort_connection, socket_of
 from .reconnects import Reconnects

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .real_broker import RealBroker
-from .server import RealServer
+from .real_proxy import RealServer
 from .skips import RealClock
 
 __all__ = ["RealBroker", "RealClock", "RealServer"]

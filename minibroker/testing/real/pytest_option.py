@@ -14,7 +14,7 @@ from minibroker_client.exceptions import MiniBrokerClientError
 
 from ..plugin_settings import marker_settings
 from .real_broker import RealBroker
-from .server import RealServer
+from .real_proxy import RealServer
 from .skips import OPTION, RealClock, skip
 
 WORKER_PLACEHOLDER = "{worker}"

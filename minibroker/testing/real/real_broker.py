@@ -28,8 +28,7 @@ from ..waiting.pika_connections import close_loops, track_connections
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import reconstruct_deaths
 from .peeking import Peeker
-from .real_proxy import RealProxy
-from .server import RealServer
+from .real_proxy import RealProxy, RealServer
 from .skips import RealClock, skip
 
 TEST_BROKER_ATTRIBUTES = frozenset({

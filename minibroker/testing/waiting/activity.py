@@ -18,18 +18,12 @@ from types import FrameType
 from ...model.broker_model import BrokerModel
 from ...model.channel import Channel
 from ...model.connection import Connection
-from ...model.naming import describe_connection
+from ...model.naming import describe_channel, describe_connection, describe_consumer
 from ...model.queues import Entry
 from ...model.vhost import VHost
 from ...server import HostedServer
+from ..formatting import samples
 from ..watching import Recorder
-from .in_flight import describe_unacked, describe_unfinished, undrained
-from .in_transit import (
-    in_transit_to_servers,
-    is_in_transit_to_clients,
-    received_by_clients,
-    wait_until_arrived,
-)
 from .threads import (
     StackPosition,
     busy_positions,
@@ -38,7 +32,16 @@ from .threads import (
     running_callbacks,
     wait_until_idle,
 )
-from .unread_bytes import external_connections, read_pending, unread_by, unread_by_clients
+from .unread_bytes import (
+    external_connections,
+    in_transit_to_servers,
+    is_in_transit_to_clients,
+    read_pending,
+    received_by_clients,
+    unread_by,
+    unread_by_clients,
+    wait_until_arrived,
+)
 
 THREAD_TIMEOUT = 0.05
 """Seconds for the other threads to become idle within one check."""
@@ -326,3 +329,58 @@ class Activity:
             "the timeout, or use ignore_unacked for the queues of auto-ack consumers that block "
             "on purpose"
         )
+
+
+# -- descriptions of the messages in flight; call with the broker's lock held
+
+
+def in_flight(vhost: VHost) -> Iterator[str]:
+    """Describe everything that is in flight in a virtual host."""
+    for channel in (one for each in vhost.connections for one in each.channels):
+        yield from describe_unacked(channel, lambda _: False)
+    yield from describe_unfinished(vhost)
+
+
+def describe_unfinished(vhost: VHost) -> Iterator[str]:
+    """Describe uncommitted publishes, pending fetches and undrained auto-ack deliveries."""
+    for connection in vhost.connections:
+        for channel in connection.channels:
+            if channel._transaction is not None and channel._transaction.published:
+                count = len(channel._transaction.published)
+                yield f"{describe_channel(channel)} has not committed {count} publishes"
+        yield from _describe_paused_workers(connection)
+        if waiting := list(undrained(connection)):
+            name = describe_connection(connection)
+            bodies = samples([item.message.body for item in waiting])
+            yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
+
+
+def _describe_paused_workers(connection: Connection) -> Iterator[str]:
+    """Describe the messages that a `Worker` between two jobs is about to fetch."""
+    for channel in connection.channels:
+        queue = getattr(channel, "worker_queue", None)
+        if queue is None or channel.consumers or not queue.message_count:
+            continue
+        if not any(each._unacked for each in connection.channels):
+            yield f"{describe_channel(channel)} has not fetched from queue {queue.name!r} yet"
+
+
+def undrained(connection: Connection) -> Iterator[Entry]:
+    """Yield the auto-ack deliveries that are still in a connection's delivery queue."""
+    for item in list(connection.delivery_queue):  # a copy: the client pops items without the lock
+        if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
+            yield item
+
+
+def describe_unacked(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
+    """Describe a channel's unacked deliveries, except for those that `parked` selects."""
+    groups: dict[tuple[object, object], list[Entry]] = {}
+    for entry in channel._unacked_entries():
+        if not parked(entry):
+            groups.setdefault((entry.consumer, entry.queue), []).append(entry)
+    for entries in groups.values():
+        consumer, queue = entries[0].consumer, entries[0].queue
+        holder = describe_channel(channel) if consumer is None else describe_consumer(consumer)
+        held = samples([each.message.body for each in entries])
+        behind = f", {queue.message_count} more are ready" if queue.message_count else ""
+        yield f"{holder} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"

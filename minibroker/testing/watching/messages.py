@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
@@ -9,6 +10,7 @@ from typing import TypeAlias
 from ...history import DeathRecord, PublishRecord
 from ...history.records import Failure
 from ...history.worker_copies import failure_in
+from ...management.body_codec import body_type
 from ...model.message import Message
 from ...model.naming import describe_exchange
 from ...model.queues import BaseQueue, Entry, Queue
@@ -16,10 +18,13 @@ from ...model.queues.listing import ready_entries
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..formatting import requeued_text, truncated_repr
-from .bodies import decoded
 
 EntryKey: TypeAlias = tuple[str, str, int]
 """Identifies an entry by virtual host, queue name and sequence number."""
+UNSAFE_CONTENT_TYPES = {"application/x-python-serialize"}
+"""Content types that are never decoded, because decoding would run code chosen by the sender."""
+GZIP_STARTS = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
+"""The first bytes of the gzip and zlib formats."""
 
 
 class MessageView:
@@ -151,3 +156,62 @@ def original_of(entry: Entry) -> Message:
     if isinstance(queue, Stream) and queue.offsets.first <= entry.seq < queue.offsets.next:
         return queue.offsets.at(entry.seq).message
     return queue.original_message(entry)
+
+
+# -- decoding bodies, so that assertions can compare them
+
+
+def decompressed(body: bytes, properties: Properties, guess: bool = False) -> bytes:
+    """Decompress a body according to its `compression` header or its content encoding.
+
+    With `guess`, an unlabelled gzip or zlib body is recognized too. The bytes are returned
+    unchanged if decompression fails.
+    """
+    label = (properties.headers or {}).get("compression")
+    if not isinstance(label, str):  # a string may name a codec that the program has registered
+        codec = body_type(properties).codec
+        label = None if codec is None else codec.content_type
+    if label is None and guess and body.startswith(GZIP_STARTS):
+        label = "gzip"
+    if label is None:
+        return body
+    from minibroker_client import compression  # noqa: PLC0415 -- lazy import
+    from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- lazy import
+
+    try:
+        return compression.decompress(body, label)
+    except (SerializationError, ValueError, LookupError):
+        return body
+
+
+def decoded(body: bytes, properties: Properties) -> object:
+    """Decompress a body, and decode it according to its content type: text, JSON, msgpack or YAML.
+
+    The result is bytes if the content type is unknown or decoding fails.
+    """
+    plain, content_type = decompressed(body, properties), properties.content_type
+    if content_type is None or content_type in UNSAFE_CONTENT_TYPES:
+        return plain
+    from minibroker_client import serialization  # noqa: PLC0415 -- lazy import
+    from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- lazy import
+
+    encoding = _character_encoding(properties)
+    try:
+        kind, _, parameters = map(str.strip, content_type.lower().partition(";"))
+        if kind.startswith("text/"):
+            charset = parameters.partition("charset=")[2].partition(";")[0].strip('"')
+            return plain.decode(encoding or charset or "utf-8")
+        is_json = kind == "application/json" or kind.endswith("+json")
+        if is_json and content_type not in serialization.registry.type_to_name:
+            content_type = "application/json"
+        return serialization.loads(plain, content_type, encoding or "binary", accept=[content_type])
+    except (SerializationError, ValueError, LookupError):
+        return plain
+
+
+def _character_encoding(properties: Properties) -> str | None:
+    """Return the content encoding without its compression: "UTF-8" for Spring's "gzip:UTF-8"."""
+    parts = map(str.strip, re.split("[:,]", properties.content_encoding or ""))
+    return next(
+        (each for each in parts if not body_type(Properties(content_encoding=each)).codec), None
+    )

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from minibroker.testing.differential.comparison import shrink
 from minibroker.testing.differential.program import Operation, Program
-from minibroker.testing.differential.shrinking import shrink
 
 NOISE = [Operation(0, 1, "basic.qos", {"prefetch_count": n}) for n in range(9)]
 PUBLISH = Operation(
