@@ -6,11 +6,9 @@ import asyncio
 import itertools
 import logging
 import ssl
-import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Self, TypeAlias
 from urllib.parse import quote
@@ -18,7 +16,7 @@ from urllib.parse import quote
 from ..common.failures import FailureLog
 from ..common.real_time import new_event_loop
 from ..common.urls import read_url
-from ..server.hosting import run_to_end
+from ..server.hosting import ServiceThread
 from ..server.sockets import ensure_no_listener
 from .connection import Bodies, ConnectionRecorder
 from .events import Event, Sender
@@ -336,18 +334,9 @@ class HostedProxy:
         self, upstream_url: str, listener: Listener, settings: ProxySettings | None = None
     ) -> None:
         self._proxy = RecordingProxy(upstream_url, listener, settings)
-        self._loop = new_event_loop()
-        self._stop = asyncio.Event()
-        started: Future[None] = Future()
-        self._thread = threading.Thread(
-            target=lambda: run_to_end(self._loop, self._main(started), FailureLog().report),
-            name="minibroker-recording",
-            daemon=True,
+        self._service = ServiceThread(
+            "minibroker-recording", new_event_loop(), self._serving(), FailureLog().report
         )
-        self._thread.start()
-        if error := started.exception():
-            self._thread.join()
-            raise error
 
     @property
     def url(self) -> str:
@@ -366,20 +355,13 @@ class HostedProxy:
 
     def close(self) -> None:
         """Stop listening, close all connections and wait for the thread to exit. Idempotent."""
-        if self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._stop.set)
-            self._thread.join()
+        self._service.close()
 
-    async def _main(self, started: Future[None]) -> None:
-        try:
-            await self._proxy.check()
-            await self._proxy.start()
-        except BaseException as error:  # noqa: BLE001 -- re-raised in the calling thread
-            started.set_exception(error)
-            return
-        started.set_result(None)
-        await self._stop.wait()
-        await self._proxy.close()
+    @asynccontextmanager
+    async def _serving(self) -> AsyncIterator[None]:
+        await self._proxy.check()
+        async with self._proxy:
+            yield
 
     def __enter__(self) -> Self:
         return self

@@ -8,11 +8,11 @@ import math
 import ssl
 import threading
 import time
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import AsyncIterator, Callable, Generator, Mapping
 from concurrent.futures import Future, wait
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 from ..common import green, real_time
 from ..core.broker import CoreBroker
@@ -69,28 +69,66 @@ def report_loop_errors(
     loop.set_exception_handler(handle)
 
 
-def run_to_end(
-    loop: asyncio.AbstractEventLoop,
-    serving: Coroutine[Any, Any, None],
-    on_error: Callable[[str, BaseException], None],
-) -> None:
-    """Run the loop in the current, dedicated thread until the coroutine finishes, then close it.
+class ServiceThread(Generic[T]):
+    """A thread whose event loop runs inside `async with service` until `close`. Thread-safe.
 
-    An exception that stops the loop, such as `SystemExit` in a callback, does not stop the server.
-    It is passed to `on_error`, and the loop resumes.
+    The constructor returns once `service` is entered, or raises its exception. An exception that
+    stops the loop, such as `SystemExit` in a callback, does not stop the service. It is passed to
+    `on_error`, and the loop resumes. The thread closes the loop, and then calls `on_end`.
     """
-    asyncio.set_event_loop(loop)
-    report_loop_errors(loop, on_error)
-    task = loop.create_task(serving)
-    try:
+
+    def __init__(
+        self,
+        name: str,
+        loop: asyncio.AbstractEventLoop,
+        service: AbstractAsyncContextManager[T],
+        on_error: Callable[[str, BaseException], None],
+        on_end: Callable[[], object] = lambda: None,
+    ) -> None:
+        self.loop, self._on_error, self._on_end = loop, on_error, on_end
+        self._stop = asyncio.Event()
+        self._started: Future[T] = Future()
+        self.thread = threading.Thread(target=self._run, args=[service], name=name, daemon=True)
+        self.thread.start()
+        if self._started.exception() is not None:
+            self.thread.join()
+        self.entered = self._started.result()
+
+    def close(self) -> None:
+        """Exit the service and wait for the thread to end. Calling this again has no effect."""
+        if self.thread.is_alive():
+            with suppress(RuntimeError):  # the loop is already closed and its thread is exiting
+                self.loop.call_soon_threadsafe(self._stop.set)
+            self.thread.join()
+
+    def _run(self, service: AbstractAsyncContextManager[T]) -> None:
+        try:
+            asyncio.set_event_loop(self.loop)
+            report_loop_errors(self.loop, self._on_error)
+            with closing(self.loop):
+                self._run_until_done(self.loop.create_task(self._serve(service)))
+        finally:
+            self._on_end()
+            if not self._started.done():
+                self._started.set_exception(RuntimeError("the server's event loop failed to start"))
+
+    def _run_until_done(self, task: asyncio.Task[None]) -> None:
         while not task.done():
             try:
-                loop.run_until_complete(task)
+                self.loop.run_until_complete(task)
             except BaseException as error:  # noqa: BLE001 -- reported below
-                on_error("the server's event loop", error)
+                self._on_error("the server's event loop", error)
                 time.sleep(RESTART_DELAY)
-    finally:
-        loop.close()
+
+    async def _serve(self, service: AbstractAsyncContextManager[T]) -> None:
+        try:
+            async with service as entered:
+                self._started.set_result(entered)
+                await self._stop.wait()
+        except BaseException as error:
+            if self._started.done():
+                raise
+            self._started.set_exception(error)  # the constructor raises it
 
 
 @dataclass(slots=True)
@@ -175,21 +213,17 @@ class HostedServer:
     ) -> None:
         """Start the server thread and wait until it is listening."""
         self._loop = new_event_loop(uvloop, durable=broker._model.journal is not None)
-        self._stop = asyncio.Event()
-        self._started: Future[Server] = Future()
         self._close_timeout = CLOSE_TIMEOUT
         self._http: dict[ListenerProtocol, OwnedHttpServer] = {}
         """The HTTP servers that were started together with this server, and are closed with it."""
-        self._thread = threading.Thread(
-            target=self._run,
-            args=(broker, address, settings),
-            name="minibroker-server",
-            daemon=True,
+        self._service = ServiceThread(
+            "minibroker-server",
+            self._loop,
+            self._serving(broker, address, settings),
+            broker._model.on_error,
+            lambda: broker._remove_close_callback(self.close),
         )
-        self._thread.start()
-        if self._started.exception() is not None:
-            self._thread.join()
-        self._server = self._started.result()
+        self._thread, self._server = self._service.thread, self._service.entered
 
     @property
     def urls(self) -> list[str]:
@@ -289,31 +323,16 @@ class HostedServer:
         """
         for each in self._http.values():
             each.close()
-        if self._thread.is_alive():
-            self._close_timeout = timeout
-            with suppress(RuntimeError):  # the loop is already closed and its thread is exiting
-                self._loop.call_soon_threadsafe(self._stop.set)
-            self._thread.join()
+        self._close_timeout = timeout
+        self._service.close()
 
-    def _run(self, broker: CoreBroker, address: Endpoint, settings: ServerSettings | None) -> None:
-        try:
-            run_to_end(self._loop, self._main(broker, address, settings), broker._model.on_error)
-        finally:
-            broker._remove_close_callback(self.close)
-            if not self._started.done():
-                self._started.set_exception(RuntimeError("the server's event loop failed to start"))
-
-    async def _main(
+    @asynccontextmanager
+    async def _serving(
         self, broker: CoreBroker, address: Endpoint, settings: ServerSettings | None
-    ) -> None:
-        try:
-            server = Server(broker, settings)
-            await address.listen(server)
-        except BaseException as error:  # noqa: BLE001 -- re-raised in the constructor's thread
-            self._started.set_exception(error)
-            return
-        self._started.set_result(server)
-        await self._stop.wait()
+    ) -> AsyncIterator[Server]:
+        server = Server(broker, settings)
+        await address.listen(server)
+        yield server
         await server.close(self._close_timeout)
 
     def __enter__(self) -> Self:

@@ -9,10 +9,9 @@ would not show that. Only newly created ones are deleted after the test.
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -27,7 +26,7 @@ from ...recording import ProxySettings, RecordingProxy
 from ...recording.connection import Stream, Unreadable
 from ...recording.events import Event, ExchangeDeleted, QueueDeclared, QueueDeleted
 from ...recording.proxy import Upstream
-from ...server.hosting import run_to_end
+from ...server.hosting import ServiceThread
 from ...wire.amqp import decode_method, spec
 from ...wire.amqp.constants import METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
@@ -67,27 +66,19 @@ class RealServer:
         self.control = ControlConnection(url)
         self.product = self.control.product()
         """The product name and version, such as "RabbitMQ 3.13.7"."""
-        self._loop = new_event_loop()
-        self._stop = asyncio.Event()
-        self._thread = threading.Thread(target=self._run, name="minibroker-real", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        run_to_end(self._loop, self._until_closed(), FailureLog().report)
-
-    async def _until_closed(self) -> None:
-        await self._stop.wait()
+        self._service = ServiceThread(
+            "minibroker-real", new_event_loop(), nullcontext(), FailureLog().report
+        )
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the proxies' event loop and return its result, or time out."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(CALL_TIMEOUT)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._service.loop).result(CALL_TIMEOUT)
 
     def close(self) -> None:
         """Stop the event loop and close the control connection. Idempotent."""
-        if self._thread.is_alive():
-            self.run(self._loop.shutdown_default_executor())
-            self._loop.call_soon_threadsafe(self._stop.set)
-            self._thread.join()
+        if self._service.thread.is_alive():
+            self.run(self._service.loop.shutdown_default_executor())
+            self._service.close()
             self.control.close()
 
     def __repr__(self) -> str:
