@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
+from ..processes.stopping import stop_child
 from ..server.node_name import node_name
 from .rabbitmq_tools.launchers import install, tool_command
 from .rabbitmq_tools.nodes import NodeDirectory
@@ -98,8 +99,7 @@ class ServerHost(ABC):
         for each in self.scripts:
             with suppress(subprocess.TimeoutExpired):
                 each.wait(SCRIPT_TIMEOUT)
-            each.kill()
-            each.wait()
+            stop_child(each, 0)
 
     def close(self) -> None:
         """Stop the broker, wait until it has exited, and remove the directory."""
@@ -167,15 +167,13 @@ class ServerProcess(ServerHost):
         return "".join(file.read_text(errors="replace") for file in files)
 
     def _stop(self) -> None:
+        process, timeout = self.process, 0.0  # an exception kills the process at once
         try:
             with suppress(FileNotFoundError):
                 self.node.options.unlink()  # the broker need not save its state for a restart
-                # `rabbitmq-server` may have replaced the process. On Windows, `terminate` kills.
-                if self.process.poll() is not None or os.name == "nt":
+                # `rabbitmq-server` may have replaced the process. Windows has no SIGTERM.
+                if process.poll() is not None or os.name == "nt":
                     self._run_tool("rabbitmqctl", "stop", f"--timeout={STOP_TIMEOUT:.0f}")
-            self.process.terminate()
-            with suppress(subprocess.TimeoutExpired):
-                self.process.wait(STOP_TIMEOUT)
+            timeout = STOP_TIMEOUT
         finally:
-            self.process.kill()
-            self.process.wait()
+            stop_child(process, timeout)

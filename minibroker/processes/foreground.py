@@ -13,14 +13,12 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-LEFTOVER_TIMEOUT = 5.0
-"""Seconds between SIGTERM and SIGKILL for the processes that the command left running."""
-POLL_INTERVAL = 0.01
+from .stopping import stop_processes
+
 SIGNAL_STATUS = 128
 """A shell reports this plus the signal's number for a process that a signal terminated."""
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
@@ -126,18 +124,20 @@ else:
 
         A daemon that has started its own session, such as tmux or ssh-agent, keeps running.
         """
-        deadline, session = time.monotonic() + LEFTOVER_TIMEOUT, os.getsid(0)
-        signalled: set[int] = set()
-        while left := {pid for pid, each in _children().items() if each == session} - unrelated:
-            is_late = time.monotonic() > deadline
-            for pid in left if is_late else left - signalled:
-                try:
-                    os.kill(pid, signal.SIGKILL if is_late else signal.SIGTERM)
-                except PermissionError:  # started with sudo
-                    unrelated = {*unrelated, pid}
-            signalled |= left
-            time.sleep(POLL_INTERVAL)
+
+        def running() -> set[int]:
             _reap_orphans(unrelated)
+            left = {pid for pid, each in _children().items() if each == os.getsid(0)} - unrelated
+            return set(filter(_may_signal, left))
+
+        stop_processes(running, terminates_new=True)  # each exit may leave further orphans
+
+    def _may_signal(pid: int) -> bool:
+        try:
+            os.kill(pid, 0)
+        except PermissionError:  # started with sudo
+            return False
+        return True
 
     def _children() -> dict[int, int]:
         """Return the session ID of each child process by its PID. Empty except on Linux."""

@@ -10,22 +10,18 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeAlias
 
-from ..common.real_time import monotonic
 from ..common.safe_text import safe_message
 from .sockets import Ports, holders
+from .stopping import STOP_TIMEOUT, send_signal, stop_processes
 from .table import Process, descendants, process_tree
 
 CommandLine: TypeAlias = str | Sequence[str | os.PathLike[str]]
-STOP_TIMEOUT = 5.0
-"""Seconds between SIGTERM and SIGKILL, and for the processes to disappear after SIGKILL."""
 CAN_FIND_CHILDREN = sys.platform != "win32"
-POLL_INTERVAL = 0.02
 MAX_OUTPUT = 1 << 20
 """The number of bytes at the end of a command's output that are read."""
 _COLOUR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
@@ -170,30 +166,21 @@ class ProcessGroup:
                 # This ends the work at once, but keeps the parents by which members are found.
                 with suppress(OSError):
                     os.killpg(self.leader.pid, signal.SIGSTOP)
-            _send(signal.SIGKILL, self.members() if members is None else members)
+                members = self.members()
+            send_signal(signal.SIGKILL, (each.pid for each in members))
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Send SIGTERM, and SIGKILL after `timeout` seconds. Block until all members have ended."""
         members: list[Process] = []
+
+        def running() -> set[int]:
+            members[:] = self.members(members)
+            return {each.pid for each in members}
+
         try:
-            if timeout and sys.platform != "win32":
-                _send(signal.SIGTERM, members := self.members())
-                end = monotonic() + timeout
-                while (members := self.members(members)) and monotonic() < end:
-                    time.sleep(POLL_INTERVAL)
+            stop_processes(running, timeout, kill=self.kill)
         finally:
-            end = monotonic() + STOP_TIMEOUT
-            while (members := self.members(members)) and monotonic() < end:
-                self.kill()
-                self.kill(members)
-                time.sleep(POLL_INTERVAL)
             with suppress(subprocess.TimeoutExpired):
                 self.leader.wait(STOP_TIMEOUT)
             self._has_ended = True
             self._cleanup.close()
-
-
-def _send(number: int, processes: Iterable[Process]) -> None:
-    for each in processes:
-        with suppress(OSError):  # it has exited, or was started with sudo
-            os.kill(each.pid, number)

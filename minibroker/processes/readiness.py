@@ -10,8 +10,9 @@ from functools import cache
 from ..common.control_traffic import is_control_queue
 from ..common.real_time import monotonic
 from .addresses import Subscriptions
-from .group import POLL_INTERVAL, ProcessGroup, describe_exit
+from .group import ProcessGroup, describe_exit
 from .sockets import Ports
+from .stopping import POLL_INTERVAL
 
 CONSUMER_QUIET, PUBLISHER_QUIET = 0.1, 2.0
 """Seconds in which an application may add a further consumer, and its first one."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -20,6 +19,7 @@ from pathlib import Path, PurePosixPath
 
 from ...node.option_table import OptionError
 from ...processes.group import guarding
+from ...processes.stopping import stop_processes
 from ...processes.table import Process, session_processes
 from ..description import Script
 from ..rabbitmq_tools.launchers import SCRIPT, TOOLS
@@ -169,7 +169,7 @@ class InitScript:
             if sys.platform == "win32":  # pragma: no cover -- Windows
                 self._cleanup.callback(self._process.kill)
             else:
-                self._cleanup.callback(self._stop, signal.SIGTERM, signal.SIGKILL)
+                self._cleanup.callback(self._stop)
                 self._cleanup.enter_context(guarding(self._process.pid, "TERM"))
             yield
 
@@ -199,22 +199,16 @@ class InitScript:
                 is_reported = True
             time.sleep(POLL_INTERVAL)
 
-    def _stop(self, *signals: signal.Signals) -> None:
+    def _stop(self) -> None:
         """Stop the script's processes, except `rabbitmq-server`, which exits with the broker."""
-        for number in signals:
-            deadline = time.monotonic() + STOP_TIMEOUT
-            for each in self._leftovers():
-                with suppress(OSError):
-                    os.kill(each.pid, number)
-            while self._leftovers() and time.monotonic() < deadline:
-                time.sleep(POLL_INTERVAL)
+        stop_processes(self._leftovers, STOP_TIMEOUT, kill_timeout=STOP_TIMEOUT)
         self._process.poll()
 
-    def _leftovers(self) -> list[Process]:
-        processes = session_processes(self._process.pid)
-        if not self._has_seen_broker:
-            return processes
-        return [each for each in processes if not _SERVER.search(each.command)]
+    def _leftovers(self) -> set[int]:
+        found = session_processes(self._process.pid)
+        return {
+            it.pid for it in found if not (self._has_seen_broker and _SERVER.search(it.command))
+        }
 
 
 def busy_processes(processes: Collection[Process], is_broker_ready: bool) -> list[Process]:

@@ -11,9 +11,10 @@ from pathlib import PurePath
 
 from ...common.real_time import monotonic
 from ...processes.addresses import Subscriptions
-from ...processes.group import CAN_FIND_CHILDREN, STOP_TIMEOUT, Command, ProcessGroup, describe_exit
+from ...processes.group import CAN_FIND_CHILDREN, Command, ProcessGroup, describe_exit
 from ...processes.readiness import SHOWN_LINES, Readiness, with_output
 from ...processes.sockets import Ports
+from ...processes.stopping import STOP_TIMEOUT
 from ...processes.table import Process
 from ..patches.origins import KIT_THREAD, Origin, current_origin
 from ..waiting.deadline import Deadline
