@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
-from ...node.rabbitmq_conf.plugins import plugin_names
+from ...node.plugins import plugin_names
 from ...server.protocols import MANAGEMENT, METRICS, PROTOCOLS
 from ..description import BITNAMI_CONFIGS, CONFIG
 from .filesystem import ENABLED_PLUGINS, FileSystem, is_within

@@ -8,11 +8,11 @@ from contextlib import suppress
 
 from ...node.option_table import OptionError
 from ...node.options import collect
+from ...node.plugins import DEFAULT_PLUGINS, read_plugins, with_dependencies
 from ...node.ports import Ports, with_previous_ports
 from ...node.process import BrokerProcess
 from ...server.protocols import BY_PLUGIN
 from .nodes import NodeDirectory, PreviousRun
-from .plugin_table import DEFAULT_PLUGINS, read_plugins, with_dependencies
 
 logger = logging.getLogger("minibroker.serve")
 

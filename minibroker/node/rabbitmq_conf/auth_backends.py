@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Literal
 
 from ...server.settings import Backend
 from ..option_table import OptionError
+from ..plugins import PROVIDERS
 from .configuration import Configuration, Remedy
 from .logins import check_password
-from .plugins import PROVIDERS, Plugins
+from .plugins import Plugins
 from .unsupported import WITHOUT_MANAGEMENT
 
 if TYPE_CHECKING:

@@ -6,49 +6,12 @@ Source: RabbitMQ documentation, "Plugins".
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
 
 from ...server.protocols import BY_PLUGIN
 from ..option_table import OptionError
+from ..plugins import PROVIDERS, SUPPORTED, plugin_names, unsupported_warning
 from .configuration import Configuration
 from .syntax import Entry
-
-PROVIDERS = {
-    **{each.service: "|".join([name, *each.dependants]) for name, each in BY_PLUGIN.items()},
-    "EXTERNAL": r"rabbitmq_auth_mechanism_ssl",
-    "auth-cache": r"rabbitmq_auth_backend_cache",
-    "auth-http": r"rabbitmq_auth_backend_http",
-    "trust-store": r"rabbitmq_trust_store",
-}
-"""For each service, a pattern for the plugins that provide it or depend on it."""
-_HTTP_SUPPORT = ("rabbitmq_management_agent", "rabbitmq_web_dispatch")
-SUPPORTED: dict[str, tuple[str, ...]] = {
-    **{
-        name: (each.carries.plugin,) if each.carries else _HTTP_SUPPORT if each.is_http else ()
-        for name, each in BY_PLUGIN.items()
-    },
-    **dict.fromkeys(_HTTP_SUPPORT, ()),
-    "rabbitmq_amqp1_0": (),
-    "rabbitmq_auth_backend_cache": (),
-    "rabbitmq_auth_backend_http": (),
-    "rabbitmq_auth_mechanism_ssl": (),
-    "rabbitmq_consistent_hash_exchange": (),
-    "rabbitmq_delayed_message_exchange": (),
-}
-"""The plugins whose features MiniBroker has, each with the plugins that it depends on."""
-
-
-def plugin_names(text: str) -> list[str]:
-    """Return the names in an `enabled_plugins` file or in `RABBITMQ_ENABLED_PLUGINS`."""
-    return re.findall(r"\w+", re.sub(r"%.*", "", text))
-
-
-def unsupported_warning(names: Collection[str]) -> str:
-    """Return the warning for enabled plugins that MiniBroker does not have."""
-    text = f"plugins not supported: {', '.join(names)}"
-    if any("shovel" in name or "federation" in name for name in names):
-        return f"{text}; to forward messages, use a bridge (minibroker bridge --help)"
-    return text
 
 
 class Plugins:

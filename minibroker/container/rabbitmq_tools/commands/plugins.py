@@ -12,11 +12,17 @@ from collections.abc import Collection
 from difflib import get_close_matches
 from functools import partial
 
-from ....node.rabbitmq_conf.plugins import PROVIDERS, SUPPORTED, unsupported_warning
+from ....node.plugins import (
+    PROVIDERS,
+    SUPPORTED,
+    read_plugins,
+    unsupported_warning,
+    with_dependencies,
+    write_plugins,
+)
 from ...rabbitmqadmin.notices import warn
 from ..command import Command, Context, Requires
 from ..errors import SOFTWARE, UNAVAILABLE, USAGE, Failure, NodeDown
-from ..plugin_table import read_plugins, with_dependencies, write_plugins
 from .status import rabbitmq_version
 
 OFFLINE_CHANGE = "Offline change; changes will take effect at broker restart."

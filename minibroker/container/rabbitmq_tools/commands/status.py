@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ....model.profile import DEFAULT, get_profile
+from ....node.plugins import with_dependencies
 from ....server.protocols import PROTOCOLS
 from ....version import __version__
 from ..command import Command, Context, Requires
 from ..errors import NodeDown
-from ..plugin_table import with_dependencies
 
 PURPOSES = {
     **{each.name: each.title for each in PROTOCOLS},
