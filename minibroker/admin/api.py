@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import os
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import TYPE_CHECKING
 
 from minibroker_client.settings.options import REMOTE, family_of
 
 from ..common.file_urls import from_kombu_url
 from ..common.urls import is_url, read_url
 from ..errors import LogCorrupt, LogError, LogLocked, describe_corruption
-from .directory import DataDirectory, only_reads
 from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
+
+if TYPE_CHECKING:
+    from .directory import DataDirectory
 
 __all__ = ["VHOST_SCOPED", "Api", "NotFound", "RequestRejected", "Unreachable"]
 
@@ -80,6 +83,8 @@ class Api(HttpApi):
         super().__init__()
         self.directory: DataDirectory | None = None
         if url.lstrip()[:5].lower() == "file:":
+            from .directory import DataDirectory  # noqa: PLC0415 -- a server does not need it
+
             self.directory = DataDirectory(url, initialize)
             self.address = self.directory.path
         else:
@@ -135,7 +140,7 @@ class Api(HttpApi):
     def _connect_for(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
         if self.directory is None:
             return super()._connect_for(method, path, timeout)
-        return self.directory.connect(timeout, only_reads(method, path))
+        return self.directory.connect(method, path, timeout)
 
     def _describe_failure(self, error: Exception) -> str:
         if isinstance(error, LogLocked):

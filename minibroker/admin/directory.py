@@ -52,8 +52,8 @@ class DataDirectory:
         self._copy: CopiedBroker | None = None
         self._copy_lock = Lock()
 
-    def connect(self, timeout: float | None, reading: bool) -> HTTPConnection:
-        """Open a connection to the broker's HTTP API. With `reading`, keep the format. Thread-safe.
+    def connect(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
+        """Open a connection for a request. One that only reads keeps the format. Thread-safe.
 
         Raises:
             NotADirectoryError: The path is not a data directory.
@@ -63,7 +63,7 @@ class DataDirectory:
         """
         self._ensure_exists()
         connection = HTTPConnection("localhost")
-        sock = self._connect_without_upgrade(timeout) if reading else None
+        sock = self._connect_without_upgrade(timeout) if only_reads(method, path) else None
         connection.sock = sock or connecting.connect_with(self.path, "http", self._options, timeout)
         return connection
 

@@ -96,15 +96,21 @@ LISTS: dict[str, dict[str, Column]] = {
     },
 }
 """The columns of each list, by title."""
+QUEUE_FIELDS = (
+    "name,vhost,type,messages_ready,messages_unacknowledged,consumers,durable,exclusive,"
+    "auto_delete,messages_dlx,delayed_jobs,minibroker_warning"
+)
+"""The fields that the table of queues shows. Computing all fields takes ten times as long."""
 
 
 def run_list(api: Api, options: Namespace) -> None:
     """Print the objects of one kind, optionally filtered by virtual host and name substring."""
     columns, vhost = LISTS[options.command], options.vhost
+    query = {"columns": QUEUE_FIELDS} if options.command == "queues" and not options.json else {}
     if vhost is not None and options.command in BY_VHOST:
-        found = api.get(options.command, vhost)
+        found = api.get(options.command, vhost, **query)
     else:
-        found = api.get(options.command)
+        found = api.get(options.command, **query)
         if vhost is not None and options.command != "vhosts":
             found = [each for each in found if each.get("vhost", vhost) == vhost]
             if vhost and not found:

@@ -58,10 +58,10 @@ class NodeClient(Api):
                     replies.read()
         return reply["result"]
 
-    def find(self, *names: str) -> Any:
+    def find(self, *names: str, **query: str) -> Any:
         """Return the JSON of an API resource, or `None` if it does not exist."""
         try:
-            return self.get(*names)
+            return self.get(*names, **query)
         except NotFound:
             return None
 

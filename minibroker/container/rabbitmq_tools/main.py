@@ -12,7 +12,6 @@ from ...common.advice import did_you_mean
 from ...common.terminal import escaping_output
 from ...errors import LogError
 from ...node.container_view import ContainerView
-from ..rabbitmqadmin.main import main as rabbitmqadmin
 from . import server
 from .arguments import GLOBAL_OPTIONS, Arguments, parse
 from .client import NodeClient
@@ -43,6 +42,8 @@ def main(tool: str, arguments: Sequence[str], ctl_dir: str, parent_pid: int | No
         if tool == "rabbitmq-server":
             return server.main(arguments, NodeDirectory(ctl_dir), parent_pid)
         if tool == "rabbitmqadmin":
+            from ..rabbitmqadmin.main import main as rabbitmqadmin  # noqa: PLC0415 -- for this tool
+
             node = NodeClient(NodeDirectory(ctl_dir), DEFAULT_TIMEOUT)
             return rabbitmqadmin(arguments, LocalNode(node, is_required=parent_pid is not None))
         with escaping_output():

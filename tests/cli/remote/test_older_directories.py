@@ -109,7 +109,7 @@ def test_a_change_is_not_mistaken_for_a_read(path):
 
 
 def test_an_application_can_start_and_compact_while_a_copy_is_read(directory):
-    connection = Api(directory.as_uri()).directory.connect(20, reading=True)
+    connection = Api(directory.as_uri()).directory.connect("GET", "/api/overview", 20)
     with Broker(data=directory) as broker, broker.connect() as client:
         client.channel().purge_queue("limited")
     connection.request("POST", "/api/queues/%2F/limited/peek", json.dumps({"count": 700}))

@@ -26,6 +26,8 @@ class Listing:
     other_columns: str
     derived: Callable[[Row, str], Row] = lambda *_: {}
     """Returns the columns that differ from the API's, given a row and the node's name."""
+    derived_from: str = ""
+    """The API's fields that `derived` reads."""
     options: str = ""
 
     def run(self, context: Context, *words: str) -> None:
@@ -40,9 +42,8 @@ class Listing:
             )
         context.out.banner(self.banner.format(vhost=context.vhost, timeout=context.timeout or 60.0))
         path = [self.resource, context.vhost] if "{vhost}" in self.banner else [self.resource]
-        rows = [
-            row | self.derived(row, context.node_name) for row in context.node.find(*path) or ()
-        ]
+        found = context.node.find(*path, columns=",".join([*columns, *self.derived_from.split()]))
+        rows = [row | self.derived(row, context.node_name) for row in found or ()]
         context.out.table(list(dict.fromkeys(columns)), rows)
 
 
@@ -99,6 +100,7 @@ LISTINGS = (
         "message_bytes_persistent head_message_timestamp consumers consumer_utilisation "
         "consumer_capacity memory leader members online effective_policy_definition",
         _queue,
+        "name vhost arguments",
         " [--online] [--local]",
     ),
     Listing(
@@ -113,6 +115,7 @@ LISTINGS = (
         "source_name source_kind destination_name destination_kind routing_key arguments",
         "",
         _binding,
+        "source destination destination_type",
     ),
     Listing(
         "connections",
@@ -123,6 +126,7 @@ LISTINGS = (
         "vhost timeout frame_max channel_max client_properties recv_oct recv_cnt send_oct "
         "send_cnt send_pend connected_at",
         _connection,
+        "name protocol",
     ),
     Listing(
         "channels",
@@ -131,6 +135,7 @@ LISTINGS = (
         "connection name number vhost transactional confirm messages_uncommitted "
         "acks_uncommitted messages_unconfirmed prefetch_count global_prefetch_count",
         _channel,
+        "name connection_details.name",
     ),
     Listing(
         "consumers",
@@ -138,6 +143,7 @@ LISTINGS = (
         "queue_name channel_pid consumer_tag ack_required prefetch_count active arguments",
         "activity_status",
         _consumer,
+        "queue.name channel_details.name",
     ),
     Listing(
         "feature-flags",
