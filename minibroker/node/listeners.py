@@ -1,17 +1,18 @@
-"""Opens the listeners of `minibroker serve`."""
+"""Opens the listeners of `minibroker serve`, and formats their addresses for announcing them."""
 
 from __future__ import annotations
 
 import errno
 import logging
 import ssl
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
 from ..common.userfiles import check_readable
 from ..management import HostedApp, serve, serve_metrics, serve_websocket
 from ..server import Server
-from ..server.protocols import MANAGEMENT, METRICS, ListenerProtocol
+from ..server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS, ListenerProtocol
 from ..server.sockets import is_loopback
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
 from .config import ListenerConfig, ServeConfig, TLSOptions
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 _UNAVAILABLE = {errno.EADDRINUSE, errno.EACCES}
 logger = logging.getLogger("minibroker.serve")
+_OTHER_MESSAGING = [each for each in PROTOCOLS if each is not AMQP and not each.is_http]
 
 
 class Listeners:
@@ -169,3 +171,34 @@ def _warn_of_plain_logins(config: ServeConfig, listener: ListenerConfig) -> None
             "--tls-cert does not apply to the management port, which accepts passwords over "
             "unencrypted HTTP; use --management localhost:PORT, or HTTPS (docs/server/tls.md)"
         )
+
+
+def addresses_of(listeners: Listeners, control_url: str | None) -> dict[str, Any]:
+    """Return the URLs of the open listeners, under their keys in the ready file."""
+    server = listeners.server
+    return {
+        "url": server.url,
+        "native_url": server.native_url,
+        "urls": server.urls,
+        "native_urls": server.native_urls,
+        **{each.service: listeners.url(each) for each in _OTHER_MESSAGING},
+        **{f"{each.service}_urls": listeners.urls(each) for each in _OTHER_MESSAGING},
+        "control": control_url,
+        **{each.service: listeners.url(each) for each in (MANAGEMENT, METRICS)},
+    }
+
+
+def ready_lines(config: ServeConfig, addresses: Mapping[str, Any]) -> list[str]:
+    """Return the lines for standard output, given the result of `addresses_of`."""
+    lines = [f"ready {addresses['url']}"]
+    # A script that did not pass `--management` expects no line for it.
+    origins = [each.origin for each in config.listeners_of(MANAGEMENT)]
+    for protocol in PROTOCOLS:
+        if protocol in _OTHER_MESSAGING:
+            by_port: dict[str, str] = {}
+            for url in addresses[f"{protocol.service}_urls"]:
+                by_port.setdefault(url.rpartition(":")[2], url)
+            lines += (f"{protocol.service} {url}" for url in by_port.values())
+        elif protocol is MANAGEMENT and addresses["management"] and "default" not in origins:
+            lines.append(f"management {addresses['management']}")
+    return lines

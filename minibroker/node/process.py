@@ -27,9 +27,8 @@ from ..server.protocols import MANAGEMENT, PROTOCOLS
 from ..shared import ServingLock, take_over
 from . import logging_setup
 from .accounts import apply_accounts
-from .announcements import addresses_of, ready_lines
 from .config import ServeConfig
-from .listeners import Listeners
+from .listeners import Listeners, addresses_of, ready_lines
 from .memory import MemoryLimit
 from .option_table import OptionError
 from .options import collect, unknown_variable_warnings

@@ -10,22 +10,26 @@ from typing import Any
 
 from minibroker_client import exceptions
 from minibroker_client.backends.core.queue import RemoteQueue
-from minibroker_client.backends.core.scan import ready_range
+from minibroker_client.backends.core.scan import BATCH_SIZE, Scan, ready_range
+from minibroker_client.backends.core.stored_queue import RemoteEntry
 from minibroker_client.transport.base import Listener, Returned
 
 from ... import errors
 from ...common.advice import UsageWarning
 from ...management.errors import ApiError
 from ...management.from_json import JsonObject
+from ...management.message_filter import MessageFilter
+from ...management.message_rows import RowFormat
 from ...management.publishing import payload_of
 from ...management.request import DEFAULT_EXCHANGE
-from ...management.routes.messages import properties_of
+from ...management.routes.messages import peeked_row, properties_of
 from ...management.to_json import Row, as_json
+from ...model.contents import PeekedMessage
 from ...model.exchanges.delayed import DelayedExchange, with_delay_negated
 from ...model.message import Message, build_message
+from ...model.origin import origin_of
 from ..api import Api, RequestRejected, Unreachable
 from .moving import move, requeue
-from .peeking import peek
 from .session import NAMESPACE_HINT, Reports, Session
 
 
@@ -129,6 +133,54 @@ def _queue_row(session: Session, queue: RemoteQueue) -> Row:
     }
 
 
+def _peek(session: Session, name: str, body: Row) -> Row:
+    """Return the first matching messages of a queue, as the broker's `peek` endpoint does."""
+    count, criteria = body["count"], MessageFilter.from_fields(body)
+    if count < 1:
+        raise ValueError(f"count must be at least 1, not {count}")
+    found: list[RemoteEntry] = []
+    with Scan(session.remote, session.queue(name)) as scan:
+        while len(found) < count and (
+            batch := scan.next_batch(BATCH_SIZE if criteria else count - len(found))
+        ):
+            found += [entry for entry in batch if criteria.matches(entry.lease.message)]
+        _report_peek(session, scan, len(found) - count)
+    shown, vhost = RowFormat.from_fields(JsonObject(body)), session.vhost
+    rows = [peeked_row(_peeked(each), shown, vhost) | {"number": None} for each in found[:count]]
+    page: Row = {"messages": rows, "next": None, "scanned": scan.scanned}
+    return page | {"undated": 0} if criteria.query else page
+
+
+def _report_peek(session: Session, scan: Scan, surplus: int) -> None:
+    if scan.scanned:
+        limit = scan.queue.settings.delivery_limit
+        toward = "" if limit is None else f", toward the queue's delivery limit of {limit}"
+        session.notice(
+            f"on a backend, a peek counts as a delivery{toward}: {scan.scanned} fetched, requeued "
+            "and now marked as redelivered"
+        )
+    if remaining := scan.remaining() + max(surplus, 0):
+        advice = "raise --count" if surplus >= 0 else "they cannot be leased together with these"
+        session.notice(f"about {remaining} more messages follow; {advice}")
+
+
+def _peeked(entry: RemoteEntry) -> PeekedMessage:
+    message = entry.lease.message
+    return PeekedMessage(
+        entry.seq,
+        "ready",
+        message.exchange,
+        message.routing_key,
+        message.properties,
+        message.body,
+        len(message.body),
+        entry.redelivered,
+        entry.deliveries,
+        expires_in=None if entry.expires is None else entry.expires - entry.queue.vhost.now(),
+        origin=origin_of(message, entry.queue.vhost),
+    )
+
+
 def _publish(session: Session, exchange: str, body: Row) -> Row:
     request, key = JsonObject(body), body["routing_key"]
     if exchange == DEFAULT_EXCHANGE:
@@ -158,7 +210,7 @@ def _purge(session: Session, name: str, _body: Row) -> Row:
 
 
 ACTIONS: dict[str, Callable[[Session, str, Row], Row]] = {
-    "peek": peek,
+    "peek": _peek,
     "move": move,
     "requeue": requeue,
     "requeue-plan": partial(requeue, dry_run=True),

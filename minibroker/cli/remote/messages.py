@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import json
 import os
+import stat
 import sys
 from argparse import Namespace
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, BinaryIO
 
 from ...admin import rabbitmq
 from ...admin.api import Api, NotFound, RequestRejected
@@ -17,7 +18,6 @@ from ...common.advice import list_choices
 from ...common.safe_text import printable
 from ...wire.properties import FIELDS
 from .jobs import purge_waiting_jobs
-from .message_body import read_body
 from .objects import json_pairs, string_pairs
 from .text import (
     as_text,
@@ -34,6 +34,7 @@ PREVIEW_BYTES = 500
 INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
 """The integer properties. All other properties except `headers` are strings."""
 SEARCH_FIELDS = ("search", "query", "from", "until")
+CHUNK_SIZE = 1 << 20
 
 
 def run_peek(api: Api, options: Namespace) -> None:
@@ -318,3 +319,31 @@ def _print_result(
         for each in found["left"]:
             print(f"{each['count']} not {done}: {printable(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0
+
+
+def read_body(source: BinaryIO, max_size: Callable[[], int]) -> bytes:
+    """Read a stream to its end. Raises `RequestRejected` as soon as it exceeds `max_size()` bytes.
+
+    `max_size` costs a request, so it is not called for a small body, which the broker checks.
+    """
+    chunks = [source.read(CHUNK_SIZE)]
+    if len(chunks[0]) < CHUNK_SIZE:
+        return chunks[0]
+    size, limit = CHUNK_SIZE, max_size()
+    while size + _known_remainder(source) <= limit:
+        if len(chunks[-1]) < CHUNK_SIZE:
+            return b"".join(chunks)
+        chunks.append(source.read(CHUNK_SIZE))
+        size += len(chunks[-1])
+    raise RequestRejected(
+        f"the input is too large: this command can publish at most {limit} bytes to this broker"
+    )
+
+
+def _known_remainder(source: BinaryIO) -> int:
+    """Return the number of unread bytes of a regular file, or 0 for any other stream."""
+    try:
+        status = os.fstat(source.fileno())
+        return max(status.st_size - source.tell(), 0) if stat.S_ISREG(status.st_mode) else 0
+    except OSError:
+        return 0

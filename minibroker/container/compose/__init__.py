@@ -2,7 +2,7 @@
 
 `project` finds and merges the files, which `documents` parses, and `section` reads their values.
 `service` combines a service with its `images` and `dockerfile`, and `selection` finds the broker
-and its init containers. `translation` builds the result with `ports`, `volumes` and `report`.
+and its init containers. `translation` builds the result with `ports`, `volumes` and `masking`.
 The package runs nothing and writes nothing.
 
 Source: the Compose specification; Docker's Dockerfile reference.

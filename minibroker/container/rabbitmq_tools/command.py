@@ -1,10 +1,10 @@
-"""The definition of a command, and the context in which it runs."""
+"""The definition of a command, its arguments, and the context in which it runs."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any
 
@@ -15,6 +15,20 @@ from .nodes import NodeDirectory
 from .output import Output
 
 MAX_JSON_VALUES = 100_000
+GLOBAL_OPTIONS = {
+    "erlang-cookie", "formatter", "help", "longnames", "no-table-headers", "node", "quiet",
+    "silent", "table-headers", "timeout", "version", "vhost",
+}  # fmt: skip
+"""The options that every command accepts."""
+WITH_VALUE = {
+    "apply-to", "default-queue-type", "description", "erlang-cookie", "format", "formatter",
+    "limit", "node", "pid", "priority", "tags", "timeout", "user", "vhost",
+}  # fmt: skip
+SHORT_OPTIONS = {
+    "?": "help", "E": "enabled", "P": "pid", "e": "implicitly-enabled", "l": "longnames",
+    "m": "minimal", "n": "node", "p": "vhost", "q": "quiet", "s": "silent", "t": "timeout",
+    "u": "if-unused",
+}  # fmt: skip
 
 
 class Requires(Enum):
@@ -103,3 +117,41 @@ def json_argument(text: str) -> Any:
         return parse_json(text.encode(), MAX_JSON_VALUES)
     except ValueError as error:
         raise Failure(UNAVAILABLE, f"Could not parse JSON document: {error}") from None
+
+
+@dataclass(slots=True)
+class Arguments:
+    """A parsed command line."""
+
+    words: list[str] = field(default_factory=list)
+    """The command and its positional arguments."""
+    options: dict[str, str] = field(default_factory=dict)
+    """The options by their long name. The value of a flag is empty."""
+
+
+def parse(arguments: Sequence[str]) -> Arguments:
+    """Separate the options, which may appear in any position, from the other arguments.
+
+    Raises `Failure` if a value is missing.
+    """
+    parsed, rest = Arguments(), iter(arguments)
+    for argument in rest:
+        if argument == "--":
+            parsed.words += rest
+        elif argument.startswith("--"):
+            name, equals, value = argument[2:].partition("=")
+            parsed.options[name] = value if equals else _value(name, rest)
+        elif argument.startswith("-") and argument[1:2] not in {"", *"0123456789"}:
+            for letter in argument[1:]:
+                name = SHORT_OPTIONS.get(letter, letter)
+                parsed.options[name] = _value(name, rest)
+        else:
+            parsed.words.append(argument)
+    return parsed
+
+
+def _value(name: str, rest: Iterator[str]) -> str:
+    value = next(rest, None) if name in WITH_VALUE else ""
+    if value is None:
+        raise Failure(USAGE, f"--{name} requires a value")
+    return value

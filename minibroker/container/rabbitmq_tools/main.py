@@ -13,9 +13,8 @@ from ...common.terminal import escaping_output
 from ...errors import LogError
 from ...node.container_view import ContainerView
 from . import server
-from .arguments import GLOBAL_OPTIONS, Arguments, parse
 from .client import NodeClient
-from .command import Command, Context, Requires
+from .command import GLOBAL_OPTIONS, Arguments, Command, Context, Requires, parse
 from .commands import COMMANDS
 from .errors import TIMED_OUT, UNAVAILABLE, USAGE, Failure
 from .local_node import LocalNode

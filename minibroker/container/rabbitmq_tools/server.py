@@ -21,8 +21,7 @@ from ..rabbitmqadmin.notices import warn
 from .client import NodeClient
 from .errors import USAGE, Failure, NodeDown
 from .launchers import PYTHON_OPTIONS
-from .nodes import NodeDirectory, PreviousRun, startup_variables
-from .start_request import StartRequest
+from .nodes import NodeDirectory, PreviousRun, StartRequest, startup_variables
 
 KNOWN_ARGUMENTS = {"-detached", "--detached", "start", "rabbitmq-server"}
 SETTINGS_FLAG = re.compile("-(rabbit|ssl|config|args_file)")

@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from ...node import logging_setup
-from ...node.announcements import ready_lines
+from ...node.listeners import ready_lines
 from ...node.option_table import OptionError
 from ...node.options import PREFIX, collect
 from ...node.supervision import Parent, ReadyFile

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker import Broker
-from minibroker.cli.remote import message_body
 from minibroker.management import request_body, serve
 from minibroker.management.routes import messages
 from minibroker.model.profile import get_profile
@@ -24,7 +23,7 @@ CHUNK = 100
 @pytest.fixture(params=["message size", "request size", "data directory"])
 def limited(request, monkeypatch, capsys, tmp_path):
     """Yield a command runner, and the size of the largest body that its broker accepts."""
-    monkeypatch.setattr(message_body, "CHUNK_SIZE", CHUNK)
+    monkeypatch.setattr("minibroker.cli.remote.messages.CHUNK_SIZE", CHUNK)
     if request.param != "message size":
         for module in messages, request_body:
             monkeypatch.setattr(module, "MAX_BODY", 1000)
