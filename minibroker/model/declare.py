@@ -23,9 +23,9 @@ from .arguments import (
 )
 from .direct_reply import is_reply_address
 from .exchanges import Binding, Exchange, ExchangeDeclaration, check_type
+from .exchanges.delayed import purge_timer
 from .exchanges.direct import default_exchange_error
 from .exchanges.exchange import parse_alternate_exchange
-from .exchanges.job_timer import purge_timer
 from .limits import check_exchange_limits, check_queue_limits
 from .profile import with_profile_hint
 from .queues import BaseQueue

@@ -22,7 +22,6 @@ from minibroker.model.exchanges.direct import DefaultExchange, DirectExchange
 from minibroker.model.exchanges.exchange import Binding, Exchange
 from minibroker.model.exchanges.headers import HeadersExchange
 from minibroker.model.exchanges.schedule import Schedule
-from minibroker.model.exchanges.sources import SourceIndex
 from minibroker.model.exchanges.topic import Node, TopicExchange, split_key
 from minibroker.model.flow_control import FlowControl
 from minibroker.model.queues.base import BaseQueue
@@ -34,7 +33,7 @@ from minibroker.model.queues.ready import Fifo, PriorityLevels
 from minibroker.model.queues.stream import Stream
 from minibroker.model.routing import ROUTE_CACHE_SIZE, Router
 from minibroker.model.timers import Timers
-from minibroker.model.vhost import VHost
+from minibroker.model.vhost import SourceIndex, VHost
 from minibroker.storage.segments.log import Log
 from minibroker.storage.segments.segment import Segment
 

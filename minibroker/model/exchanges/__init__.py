@@ -9,12 +9,11 @@ from ...common.worker_headers import DELAY_TIMER
 from ...errors import PreconditionFailed
 from ..profile import Profile, with_profile_hint
 from .consistent_hash import ConsistentHashExchange
-from .delayed import DelayedExchange
+from .delayed import DelayedExchange, JobTimer
 from .direct import DefaultExchange, DirectExchange
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 from .fanout import FanoutExchange
 from .headers import HeadersExchange
-from .job_timer import JobTimer
 from .picking import LocalRandomExchange, ModulusHashExchange, PickingExchange
 from .topic import TopicExchange
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
+from ...common.worker_headers import DELAY_TIMER, MAX_JOB_DELAY
 from ...errors import InternalError
 from ...wire.properties import DELAYED_EXCHANGE, X_DELAY, Properties, has_delay, parse_delay
 from ..journal import COPY_RETRY_DELAY, has_space_to_copy
@@ -16,6 +17,7 @@ from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 from .schedule import HeldMessage, Schedule
 
 if TYPE_CHECKING:
+    from ..queues import BaseQueue
     from ..vhost import VHost
 
 
@@ -221,3 +223,29 @@ def with_delay_negated(message: Message, properties: Properties | None = None) -
         delay = parse_delay(message.headers.get(X_DELAY))
         properties = message.properties.replace(headers={**message.headers, X_DELAY: -delay})
     return copy_message(message, properties)
+
+
+class JobTimer(DelayedExchange):
+    """The delayed message exchange in which a data directory holds a work queue's delayed jobs.
+
+    It accepts a job's longest delay, unlike RabbitMQ's plugin.
+    """
+
+    __slots__ = ()
+
+    def would_hold(self, message: Message) -> bool:
+        """Return whether the message has a valid delay."""
+        return 0 < parse_delay(message.headers.get(X_DELAY)) <= MAX_JOB_DELAY
+
+
+def purge_timer(queue: BaseQueue) -> int:
+    """Cancel the jobs of the timer that a queue stands for, if any, and return their number.
+
+    An exchange cannot be purged, so a sender declares a queue with the timer's name.
+    """
+    timer = queue.vhost.exchanges.get(queue.name)
+    if not isinstance(timer, JobTimer):
+        return 0
+    # An application's own queue and exchange can have such a name.
+    is_on_route = queue.settings.dead_letter_routing_key == DELAY_TIMER.sub("", queue.name)
+    return timer.purge() if is_on_route else 0

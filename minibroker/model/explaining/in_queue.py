@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ..message import Message
 from ..queues import BaseQueue, Consumer, Queue
-from ..queues.verdict import Limit
+from ..queues.base import Limit
 from .records import QueueReport
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple, TypeAlias
 
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
@@ -14,7 +14,6 @@ from .consumers import NO_CONSUMERS, Consumer, Consumers
 from .entry import Entry
 from .listeners import QueueListener, combine_listeners
 from .store import AbstractQueueStore
-from .verdict import HAS_ROOM, Verdict
 
 if TYPE_CHECKING:
     from ..connection import Connection
@@ -24,6 +23,21 @@ if TYPE_CHECKING:
 
 DELIVERY_BYTES = 200
 """Bytes charged to a connection's send budget per delivery, in addition to the message."""
+
+
+Limit: TypeAlias = Literal["max-length", "max-length-bytes", "held-dead-letters"]
+"""A cause for which a queue is full. The last one: held dead letters are waiting for its room."""
+
+
+class Verdict(NamedTuple):
+    """Whether a queue accepts a message, and the limit that decides it."""
+
+    accepts: bool
+    limit: Limit | None = None
+    """The cause for which the queue is full. If it accepts the message anyway, it drops another."""
+
+
+HAS_ROOM = Verdict(accepts=True)
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -15,14 +15,13 @@ from ...errors import InternalError
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
-from .base import BaseQueue
+from .base import HAS_ROOM, BaseQueue, Limit, Verdict
 from .consumers import BACKLOG_SEEN, Consumer
 from .deferred import DeferredWork
 from .entry import Entry, ExtendedEntry, new
 from .paged import Page, PagedFifo, PageOrEntry
 from .ready import Fifo, PriorityLevels, ReadyEntries
 from .store import AbstractQueueStore
-from .verdict import HAS_ROOM, Limit, Verdict
 
 if TYPE_CHECKING:
     from ..connection import Connection

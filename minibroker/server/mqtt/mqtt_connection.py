@@ -22,6 +22,7 @@ from ...wire import mqtt
 from ...wire.amqp.frames import Piece
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..incomplete import UNCOUNTED_BYTES
+from ..login import Authenticator
 from ..protocol import (
     CLOSED,
     DELIVERY_WINDOW,
@@ -34,7 +35,6 @@ from ..protocol import (
 from ..sasl import LoginRefused
 from .clients import clients_of
 from .conversion import MAX_TOPIC_SIZE, is_valid_filter, key_of, to_amqp
-from .login import log_in
 from .memory import has_headroom
 from .queues import SESSION_QUEUES, queue_name
 from .sender import MAX_TOPIC_ALIASES
@@ -70,6 +70,32 @@ def _reason_of(error: AMQPError) -> Reason:
     if isinstance(error, MQTTError):
         return error.reason
     return _REASONS.get(type(error), Reason.UNSPECIFIED)
+
+
+def _log_in(authenticator: Authenticator, packet: Connect, client_id: str) -> tuple[str, str]:
+    """Authenticate a client and return its user name and virtual host. Raises `AMQPError`.
+
+    Source: RabbitMQ documentation, "MQTT Plugin".
+    """
+    if "authentication_method" in packet.properties:
+        raise MQTTError(
+            Reason.BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"
+        )
+    settings, peer = authenticator.settings, authenticator.peer
+    peer.protocol = "mqtt"
+    vhost, colon, name = (packet.user or "").rpartition(":")
+    vhost = vhost if colon else settings.mqtt_vhost
+    authenticator.context = {"vhost": vhost, "client_id": client_id}
+    if packet.user is not None or packet.password is not None:
+        user = authenticator.with_password("PLAIN", name, packet.password or b"")
+    elif peer.certificate and settings.mqtt_cert_login:
+        user = authenticator.with_certificate()
+    else:
+        user = authenticator.anonymously("PLAIN", settings.mqtt_anonymous_user)
+    if vhost not in authenticator.broker.vhosts:
+        detail = f"virtual host {vhost!r} does not exist"
+        raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, detail)
+    return user, vhost
 
 
 class MQTTConnection(ServerConnection):
@@ -189,7 +215,7 @@ class MQTTConnection(ServerConnection):
             id_was_assigned = not packet.client_id
             self.client_properties = {"connection_name": packet.client_id}  # for a failed login
             client_id = packet.client_id or self.broker._model.unique_name()
-            login = partial(log_in, self.authenticator, packet, client_id)
+            login = partial(_log_in, self.authenticator, packet, client_id)
             self.user, vhost = yield from self._until_answered(login)
             self._check_connect(packet, client_id)
             yield from self._until_answered(partial(self.attach, vhost, client_id))

@@ -11,10 +11,9 @@ import pytest
 from minibroker.errors import CommandInvalid, PreconditionFailed
 from minibroker.model.exchanges import TYPES, Binding, ExchangeDeclaration, create
 from minibroker.model.exchanges.exchange import canonical
-from minibroker.model.exchanges.sources import SourceIndex
 from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
-from minibroker.model.vhost import VHost
+from minibroker.model.vhost import SourceIndex, VHost
 from minibroker.wire.properties import Properties
 
 from ...support.invariants import check_invariants
