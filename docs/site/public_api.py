@@ -139,7 +139,9 @@ def find_class(name: str, module: str) -> type | None:
 def qualify_types(_app: Sphinx, page: nodes.document) -> None:
     """Link each type name to the right class: the broker and both clients have a `Channel`."""
     for entry in page.findall(addnodes.desc):
-        owner = PUBLIC.get(f"{entry[0].get('module')}.{entry[0].get('fullname')}")
+        path = f"{entry[0].get('module')}.{entry[0].get('fullname')}"
+        parent, _, member = path.rpartition(".")  # a method may be in another module than its class
+        owner = PUBLIC.get(path, getattr(PUBLIC.get(parent), member, None))
         module = getattr(owner, "__module__", "")
         for link in entry.findall(addnodes.pending_xref):
             link.attributes.pop("refspecific", None)  # or Sphinx would guess from the suffix
