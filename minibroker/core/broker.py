@@ -159,6 +159,5 @@ class CoreBroker(Administration, DirectoryOperations):
         first.
         """
         copied = CoreBroker(ManualClock(), self.profile)
-        copied._model.add_vhost("/")
         dry_run.copy_definitions(self._model, copied._model)
         return copied

@@ -85,6 +85,12 @@ def test_an_import_with_one_mistake_changes_nothing(broker: Broker) -> None:
     assert export_definitions(broker) == before
 
 
+def test_an_import_into_the_deleted_default_vhost_is_rejected(broker: Broker) -> None:
+    broker.delete_vhost("/")
+    with pytest.raises(DefinitionsError, match="no vhost '/'"):
+        import_definitions(broker, {"queues": [queue("jobs")]})
+
+
 def test_a_declaration_made_during_validation_is_taken_into_account(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
