@@ -114,19 +114,27 @@ class Broker(CoreBroker):
         _check_number("blocked_timeout", blocked_timeout, "seconds")
         _check_number("segment_size", segment_size, "bytes")
         settings = fsync, compress, segment_size, disk_limit, disk_free_limit, drop_oldest
-        options = None
+        storage = None
         if data is not None or settings != _DEFAULT_STORAGE_SETTINGS:
             limits = commit.DiskLimits.parse(disk_limit, disk_free_limit, drop_oldest)
-            options = commit.DurabilityOptions(fsync, compress, int(segment_size), limits)
+            storage = commit.DurabilityOptions(fsync, compress, int(segment_size), limits)
             if data is None and limits != commit.DiskLimits():
                 warn_user("disk_limit and disk_free_limit have no effect without a data directory")
         data = data_directory(data) if isinstance(data, str) else data
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         super().__init__(clock, profile, memory_limit, blocked_timeout, path, history)
-        if data is None or options is None:
+        if data is None or storage is None:
             self._model.add_vhost("/")
         else:
-            self._open(data, options)
+            from ..common.directory_options import DirectoryOptions  # noqa: PLC0415 -- lazy import
+
+            options = DirectoryOptions(fsync, compress, disk_limit, disk_free_limit, drop_oldest)
+            self._open(data, storage)
+            try:
+                self._require_options(options)  # as for a URL, so that each option has one home
+            except BaseException:
+                self.close()
+                raise
         on_fork(self._forked)
 
     @classmethod

@@ -1,7 +1,12 @@
 """The options of a data directory's URL, as one record that travels from the client to the broker.
 
-To add an option, add a field here and apply it in `Broker._require_options`. The URL parsers, the
-handshake, Kombu's transport, the command line and the reference all read the fields.
+The URL parsers, the handshake, Kombu's transport, the commands that take a URL, and the reference
+all read the fields. To add an option:
+
+1. Add a field here. From a URL, its value is a string.
+2. Validate and apply it in `_require_options` in core/directory.py, which every connection calls.
+3. Add its keyword to `Broker.__init__` and `shared.connect`, which only fill in this record.
+4. Add it to `EFFECTS` in tests/shared/test_directory_options.py, and run `make references`.
 """
 
 from __future__ import annotations

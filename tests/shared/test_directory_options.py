@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from importlib import import_module
 from subprocess import PIPE
 from urllib.parse import urlencode
@@ -13,6 +14,8 @@ from minibroker import Broker, Properties, shared
 from minibroker.cli import main
 from minibroker.common.advice import UsageWarning
 from minibroker.common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
+from minibroker.common.text_values import parse_size
+from minibroker.model.profile import get_profile
 from minibroker.shared import connecting
 from minibroker_client import Connection, aio
 from minibroker_client.transport import file
@@ -127,6 +130,13 @@ def test_every_option_takes_effect(directory, opened, client, is_shared, in_url,
 def test_the_keywords_of_connect_take_effect(directory, opened):
     shared.connect(directory, **VALUES | {"drop_oldest": {"a", "b"}}).close()
     assert applied(opened[0]) == set(DIRECTORY_OPTIONS)
+
+
+def test_the_keywords_of_broker_take_effect(directory):
+    keywords = dict(VALUES)
+    profile = replace(get_profile(), max_message_size=parse_size(keywords.pop("max_message_size")))
+    with Broker(data=directory, profile=profile, **keywords) as broker:
+        assert applied(broker) == set(DIRECTORY_OPTIONS)
 
 
 @pytest.mark.integration
