@@ -542,7 +542,7 @@ def test_collection_does_not_import_the_broker(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(): pass\n")
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--collect-only", "-q"]
     done = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
-    lazily = ["minibroker.common", "minibroker.common.lazy_imports", "minibroker.common.old_names"]
+    lazily = ["minibroker.common", "minibroker.common.lazy_imports"]
     plugin = [f"minibroker.testing.plugin{each}" for each in ("", "_fixtures", "_state")]
     loaded = ["minibroker", *lazily, "minibroker.testing", *plugin]
     assert str(loaded) in done.stdout.decode()

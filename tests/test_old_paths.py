@@ -8,10 +8,10 @@ from importlib.util import find_spec
 
 import pytest
 
-from minibroker.common.old_names import MOVED
+from minibroker import _OLD_PATHS
 
 
-@pytest.mark.parametrize(("old", "new"), MOVED.items(), ids=list(MOVED))
+@pytest.mark.parametrize(("old", "new"), _OLD_PATHS.items(), ids=list(_OLD_PATHS))
 def test_an_old_path_refers_to_the_same_object(old, new):
     package, _, name = old.rpartition(".")
     current = pkgutil.resolve_name(new)
