@@ -1,13 +1,18 @@
-"""The exception behind a journey's outcome, and the steps for a Celery task's reports."""
+"""Describes why a message failed: a refused publish, an exception, or a Celery task's reports."""
 
 from __future__ import annotations
 
+from ...common.advice import closest_match
 from ...common.worker_headers import ORIGINAL_QUEUE
 from ...history import Step, Trail
 from ...history.records import Failure
 from ...model.message import Message
 from ..task_reports import carried_failure
-from .visibility import Journey
+from ..to_json import Row
+from .visibility import Journey, Viewer
+
+MAX_COMPARISONS = 2000
+"""The number of name comparisons after which a request starts no further suggestion."""
 
 
 def failure_of(journey: Journey, outcome: str) -> Failure | None:
@@ -46,3 +51,24 @@ def report_steps(journey: Journey, trail: Trail) -> list[Step]:
         sent = carrier.steps[0]
         steps.append(Step(sent.time, report.state, text, number=sent.number))
     return steps
+
+
+def refusal_row(journey: Journey) -> Row:
+    """Return the `refusal` field of a message's row, or no field if the message was accepted."""
+    trail = journey.first
+    if trail.refusal is None:
+        return {}
+    is_missing = trail.refusal.lacked_exchange
+    closest = _closest_exchange(trail.message.exchange, journey.viewer) if is_missing else None
+    return {"refusal": {"error": trail.refusal.error, "closest_exchange": closest}}
+
+
+def _closest_exchange(name: str, viewer: Viewer) -> str | None:
+    """Return the readable exchange with the most similar name, unless `name` exists by now."""
+    known, exchanges = viewer.closest_exchanges, viewer.vhost.exchanges
+    if name in known or name in exchanges or len(known) * len(exchanges) > MAX_COMPARISONS:
+        return known.get(name)
+    with viewer.vhost.lock:
+        names = list(exchanges)
+    known[name] = closest_match(name, filter(viewer.may_read, names))
+    return known[name]

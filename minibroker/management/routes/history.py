@@ -17,9 +17,8 @@ from ...history.worker_copies import ends_retry_delay
 from ..errors import ApiError, bad_request
 from ..from_json import is_number
 from ..journeys.celery_tasks import attach_reports
-from ..journeys.failures import failure_of, report_steps
+from ..journeys.failures import failure_of, refusal_row, report_steps
 from ..journeys.outcomes import OUTCOMES, outcomes_of
-from ..journeys.refusals import refusal_row
 from ..journeys.search import Matches, Query, changed_since, search, visible_roots
 from ..journeys.unroutable import explain_unroutable
 from ..journeys.visibility import Journey, Viewer

@@ -7,8 +7,8 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker.common.job_requests import STATES, JobRequest
+from minibroker.core.contents.jobs import retry_job
 from minibroker.core.contents.jobs.cancelling import cancel_job
-from minibroker.core.contents.jobs.changing import retry_job
 from minibroker.core.contents.jobs.delayed import DelayedJobPage, Mark
 from minibroker.core.contents.jobs.listing import list_jobs
 from minibroker.model import dead_letter

@@ -6,14 +6,21 @@ held while it runs, and may be released at each `yield`.
 
 from __future__ import annotations
 
-from ....common.job_requests import JobRequest
-from ....model.contents import JobResult
+from collections.abc import Collection
+from functools import partial
+
+from ....common.job_requests import JobRequest, JobState
+from ....errors import PreconditionFailed
+from ....model.contents import JobResult, Moved
 from ....model.jobs import JobQueue
+from ....model.queues import Queue, QuorumQueue
+from ....model.queues.restrictions import check_purge
 from ....model.vhost import VHost
+from ..move import Move
+from ..targets import MoveTarget, to_work_queue
 from .cancelling import cancel_job
-from .changing import discard_job, purge_jobs, retry_job
 from .listing import list_jobs
-from .scanning import Steps
+from .scanning import IdMatcher, Steps, queued_entries
 
 
 def run_request(vhost: VHost, request: JobRequest) -> Steps[tuple[JobResult, bool]]:
@@ -34,3 +41,54 @@ def run_request(vhost: VHost, request: JobRequest) -> Steps[tuple[JobResult, boo
         case _:
             count = purge_jobs(parts, request.states)
     return count, count > 0
+
+
+def retry_job(parts: JobQueue, message_id: str) -> Steps[int]:
+    """Move a failed job back to its work queue. Return 1, or 0 if there is no such job.
+
+    Raises `PreconditionFailed` if the work queue cannot accept it.
+    """
+    target = partial(to_work_queue, parts.vhost, parts.name)
+    moved = yield from _move_failed(parts, message_id, target)
+    if moved.left:
+        raise PreconditionFailed(f"cannot retry job '{message_id}': {', '.join(moved.left)}")
+    return moved.count
+
+
+def discard_job(parts: JobQueue, message_id: str) -> Steps[int]:
+    """Delete a failed job. Return 1, or 0 if there is no such job."""
+    return (yield from _move_failed(parts, message_id, None)).count
+
+
+def _move_failed(parts: JobQueue, message_id: str, target: MoveTarget | None) -> Steps[Moved]:
+    """Move the first failed job with an ID, so that a loop over all of them takes linear time."""
+    matcher = IdMatcher(message_id)
+    for batch in () if parts.dead is None else queued_entries(parts.dead, matcher.encoded):
+        if (entry := next(filter(matcher, batch), None)) is not None:
+            move = Move(parts.vhost, entry.queue, target, [entry.seq])
+            move.step()
+            return move.moved
+        yield
+    return Moved()
+
+
+def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:
+    """Delete the jobs in some states, and return their number.
+
+    This is a single step, so no job can escape by changing its state. The work queue comes last,
+    because due jobs would fill the room in it.
+    """
+    count, work = 0, parts.work
+    if "ready" in states and work is not None:
+        check_purge(work)
+    if "delayed" in states:
+        count += sum(place.holder.purge() for place in parts.delays)
+    if "retrying" in states:
+        count += sum(queue.purge() for queue in parts.retry_queues)
+        if isinstance(work, QuorumQueue):
+            count += work.purge_delayed()
+    if "ready" in states and isinstance(work, Queue):
+        count += Queue.purge(work)  # a quorum queue's own method also removes its delayed retries
+    if "failed" in states and parts.dead is not None:
+        count += parts.dead.purge()
+    return count
