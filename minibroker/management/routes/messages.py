@@ -189,32 +189,21 @@ def _validate_peek(request: ApiRequest) -> None:
 
 
 def _peek(request: ApiRequest) -> object:
-    queue, contents = request.queue().name, request.broker.contents
-    shown, search = RowFormat.from_fields(request.body), _Search(request)
-    page, number = _page(request, shown, search), request.body.number("number", None)
-    if number is None:
-        found = contents.peek(queue, unacked=request.body.flag("unacked"), **page)
-    else:
-        message = contents.find(queue, number, vhost=page["vhost"])
-        found = Peek() if message is None else Peek([message], scanned=1)
-    return page_row(found, shown, request.vhost()) | search.response_fields()
-
-
-def _peek_held(request: ApiRequest) -> object:
-    exchange, shown = request.exchange().name, RowFormat.from_fields(request.body)
-    search = _Search(request)
-    page = _page(request, shown, search)
-    found = request.broker.contents.peek_held(exchange, **page)
-    return page_row(found, shown, request.vhost()) | search.response_fields()
-
-
-def _page(request: ApiRequest, shown: RowFormat, search: _Search) -> dict[str, Any]:
-    """Return the requested page as keyword arguments for `Contents.peek` or `peek_held`."""
-    return {
-        **page_range(request, shown),
+    """List a queue's messages, or the messages that a delayed exchange holds."""
+    contents, body = request.broker.contents, request.body
+    shown, search = RowFormat.from_fields(body), _Search(request)
+    page: dict[str, Any] = page_range(request, shown) | {
         "truncate": None if shown.decode else shown.truncate,
         "where": search.matches if search.criteria else None,
     }
+    if "exchange" in request.names:
+        found = contents.peek_held(request.exchange_name(), **page)
+    elif (number := body.number("number", None)) is None:
+        found = contents.peek(request.names["queue"], unacked=body.flag("unacked"), **page)
+    else:
+        message = contents.find(request.names["queue"], number, vhost=page["vhost"])
+        found = Peek() if message is None else Peek([message], scanned=1)
+    return page_row(found, shown, request.vhost()) | search.response_fields()
 
 
 def page_range(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
@@ -339,6 +328,6 @@ RESOURCES = (
     # Not a field of `requeue`, which an older broker would ignore.
     Resource(QUEUE + "/requeue-plan", {"POST": partial(_requeue, dry_run=True)}, REQUEUE),
     Resource(QUEUE + "/delete", {"POST": _delete}, READ, _source_and_numbers),
-    Resource(EXCHANGE + "/peek", {"POST": _peek_held}, READ_HELD, _validate_peek),
+    Resource(EXCHANGE + "/peek", {"POST": _peek}, READ_HELD, _validate_peek),
     Resource(EXCHANGE + "/explain", {"POST": _explain}, MANAGEMENT),
 )
