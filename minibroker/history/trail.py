@@ -181,9 +181,7 @@ class Trail:
         return before + sum(step.what == what for step in self.steps)
 
     def walk(self) -> Iterator[tuple[int, Trail]]:
-        """Yield this trail and the trails of its dead letters, each with its
-        dead-lettering depth.
-        """
+        """Yield this trail and its dead letters' trails, each with its dead-lettering depth."""
         waiting = [(0, self)]
         while waiting:  # not recursive: a message may cycle between two queues for days
             depth, trail = waiting.pop()

@@ -24,9 +24,7 @@ from .to_json import OMITTED, Fields, Row, row_of
 T = TypeVar("T")
 R = TypeVar("R")
 Columns: TypeAlias = dict[str, "Columns | None"]
-"""The selected fields by name: each maps to its selected subfields, or to `None` for
-all of them.
-"""
+"""The selected fields by name. Each maps to its selected subfields, or to `None` for all."""
 
 BATCH_SIZE = 16
 """The number of objects processed between opportunities to release the broker's lock."""

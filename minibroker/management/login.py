@@ -150,9 +150,7 @@ def _forbidden(origin: str) -> ApiError:
 
 
 def is_local_request(request: HTTPConnection) -> bool:
-    """Return whether a request comes from loopback and its `Host` is an IP address or
-    local name.
-    """
+    """Return whether a request is from loopback and its `Host` is an IP address or local name."""
     return is_loopback(request.client) and _is_local_hostname(request.headers.get("host", ""))
 
 

@@ -53,9 +53,7 @@ class Node:
         return found if isinstance(found, str) else default
 
     def contexts(self) -> list[Row]:
-        """Return the broker's HTTP API listeners. Applications that mount the API are
-        not included.
-        """
+        """Return the broker's HTTP API listeners, without applications that mount the API."""
         return [
             {
                 "node": self.name,

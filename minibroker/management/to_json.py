@@ -143,9 +143,7 @@ def _policy_settings(policy: Policy) -> Row:
 
 
 def vhost_metadata(vhost: VHost) -> Row:
-    """Return a virtual host's metadata, with RabbitMQ's defaults for the fields that
-    are not set.
-    """
+    """Return a virtual host's metadata, with RabbitMQ's defaults for unset fields."""
     description = "Default virtual host" if vhost.name == "/" else ""
     kind = vhost.default_queue_type or ("classic" if vhost.profile.untyped_is_classic else None)
     default = {"default_queue_type": kind} if kind else {}
@@ -159,9 +157,7 @@ def vhost_limits(vhost: VHost) -> dict[str, int]:
 
 
 def parameter_rows(broker: CoreBroker, vhost: VHost) -> list[Row]:
-    """Return a virtual host's parameters, which in RabbitMQ include limits and
-    operator policies.
-    """
+    """Return a virtual host's parameters and, as RabbitMQ does, limits and operator policies."""
     values: dict[tuple[str, str], object] = {}
     if limits := vhost_limits(vhost):
         values["vhost-limits", "limits"] = limits

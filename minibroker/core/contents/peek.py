@@ -35,9 +35,7 @@ from ...wire.properties import Properties
 BATCH_SIZE = 64
 """The number of messages read per step. Between steps, the lock may be released."""
 MAX_PAGE_BYTES = 16 << 20
-"""The approximate maximum size of the bodies in one page, in bytes, regardless of the message
-count.
-"""
+"""The approximate maximum size in bytes of a page's bodies, regardless of the message count."""
 BATCH_BYTES = 1 << 20
 """The body size at which a search stops reading a batch and examines it."""
 SEARCH_SECONDS = 0.25

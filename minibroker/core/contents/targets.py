@@ -84,9 +84,7 @@ def _plan_routed(vhost: VHost, message: Message, access: Access) -> PlannedMove 
 
 
 def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipReason:
-    """Plan a move directly into a queue. The message keeps its original exchange and
-    routing key.
-    """
+    """Plan a move directly into a queue. The message keeps its exchange and routing key."""
     queue = vhost.queues.get(name)
     if queue is None:
         return f"queue '{name}' no longer exists"

@@ -1,6 +1,4 @@
-"""Cluster, plugin and feature flag endpoints, which respond as one RabbitMQ node
-without plugins.
-"""
+"""Cluster, plugin and feature flag endpoints, as on one RabbitMQ node without plugins."""
 
 from __future__ import annotations
 

@@ -76,9 +76,7 @@ def form_file(content_type: str, form: bytes) -> bytes:
 
 
 PREVIEW = {"POST": partial(_import, dry_run=True)}
-"""A dry run of an import. It has its own path, unknown to RabbitMQ, so it can never
-import there.
-"""
+"""A dry run of an import. RabbitMQ does not have its path, so it can never import there."""
 RESOURCES = (
     Resource("/definitions", {"GET": _export, "POST": _import}, ADMINISTRATOR),
     Resource("/all-configuration", {"GET": _export, "POST": _import}, ADMINISTRATOR),

@@ -199,9 +199,7 @@ class Metrics:
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter in `aggregated`, by name and labels."""
         self._offsets: Counter[tuple[str, str]] = Counter()
-        """The total by which each counter has decreased, which is added back to keep
-        it monotonic.
-        """
+        """Each counter's total decrease, which is added back to keep the counter monotonic."""
 
     def aggregated(self) -> str:
         """Render `/metrics`: totals for the whole broker."""

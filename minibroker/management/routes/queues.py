@@ -31,9 +31,7 @@ WITHOUT_STATS = (
 
 
 def queue_fields(node: Node) -> Fields[BaseQueue]:
-    """Return the fields of a queue in a list. They cache values, so use them for one
-    request only.
-    """
+    """Return the fields of a queue in a list. They cache values, so use them for one request."""
     # Several consecutive fields need the sizes of the same queue.
     sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(unacked_by_queue)))
     delayed = cache(count_delayed_jobs)
