@@ -140,7 +140,7 @@ class Channel:
         self._gets = 0
         """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
         self.get_no_ack = 0
-        self._had_consumers = False, False
+        self._had_consumers: tuple[bool, bool] = False, False
         """Whether the channel ever had a manual-ack consumer, and an auto-ack consumer."""
         self._unacked: dict[int, Entry] = {}
         """Unacked entries by delivery tag, in ascending order."""
