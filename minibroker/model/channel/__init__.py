@@ -278,3 +278,7 @@ class Channel:
     close = closing.close
     _begin_close = closing._begin_close
     _finish_close = closing._finish_close
+
+
+for _job in declaring, publishing, transactions, consuming, settling, prefetch, closing:
+    vars(_job)["Channel"] = Channel  # lets `typing.get_type_hints` resolve the type of `self`
