@@ -74,10 +74,10 @@ def authorize(request: ApiRequest) -> None:
     if "vhost" in request.names and not (permission.channel_needs or request.sees_all_vhosts):
         request.vhost()
     if permission.needs:
-        checks = [(need.verb, *_find(request, need)) for need in permission.needs]
+        objects = [_find(request, need) for need in permission.needs]
         with request.channel() as channel:
-            for verb, kind, name in checks:
-                channel.connection.access.check(verb, kind, name)
+            for need, (kind, name) in zip(permission.needs, objects, strict=True):
+                channel.connection.access.check(need.verb, kind, name)
     if permission.check is not None:
         permission.check(request)
 

@@ -45,6 +45,7 @@ def _absences(evidence: Evidence) -> Iterator[Cause]:
     exited = dict.fromkeys([*end.exited, *crashed])
     for process in exited:
         queue = absent.get(process)
+        assert isinstance(process, ApplicationProcess)  # the only `SupervisedProcess`
         yield _exited(evidence, process, evidence.trial.places.of_queue(queue) if queue else "")
     seen: set[object] = set(exited)
     for each in end.missing:

@@ -188,9 +188,9 @@ def test_a_copy_asks_for_each_routing_key_and_sends_no_message_twice(
 
     service.answer = answer
     channel = broker.connect().channel()
-    for queue, exchange in ("q", "amq.fanout"), ("all", "amq.topic"):
-        channel.declare_queue(queue, durable=True)
-        channel.bind_queue(queue, exchange, "#")
+    for name, exchange in ("q", "amq.fanout"), ("all", "amq.topic"):
+        channel.declare_queue(name, durable=True)
+        channel.bind_queue(name, exchange, "#")
     for key in ("a", "secret", "b"):
         channel.publish("amq.fanout", key, b"")
     api = ApiClient(listen("http", management=0).management_url, "ann", "pw")

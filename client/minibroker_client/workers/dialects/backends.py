@@ -29,8 +29,13 @@ class BackendDialect(Dialect):
 
     has_consumer_timeout = has_policies = has_nodes = has_delay_queues = False
     publish_timeout = None
-    has_leases = shares_prefetch = True
+    has_leases = True
     _missing_queue_errors = MessageReturned, NotFound, MessageNacked
+
+    @property
+    def shares_prefetch(self) -> bool:
+        """Always true, because the client itself decides how many messages to lease."""
+        return True
 
     @property
     def _backend(self) -> ThreadedShell:

@@ -46,7 +46,7 @@ class DirectSender:
         self._connection = cast("MemoryConnection", connection)
         self._flow_control = self._connection.inner.vhost.broker.flow_control
         self._channel: MemoryChannel | None = None
-        self._requests: SimpleQueue[tuple[Callable[[], None], Reply] | None] = new_queue()
+        self._requests: SimpleQueue[tuple[Callable[..., object], Reply] | None] = new_queue()
         self._waiting: set[Reply] = set()
         self._is_busy = False
         self._thread = threading.Thread(target=self._serve, name="minibroker-send", daemon=True)
