@@ -128,7 +128,10 @@ class Broker(CoreBroker):
         else:
             from ..common.directory_options import DirectoryOptions  # noqa: PLC0415 -- lazy import
 
-            options = DirectoryOptions(fsync, compress, disk_limit, disk_free_limit, drop_oldest)
+            options = DirectoryOptions(
+                fsync=fsync, compress=compress, disk_limit=disk_limit,
+                disk_free_limit=disk_free_limit, drop_oldest=drop_oldest,
+            )  # fmt: skip
             self._open(data, storage)
             try:
                 self._require_options(options)  # as for a URL, so that each option has one home

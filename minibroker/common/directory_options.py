@@ -1,12 +1,7 @@
 """The options of a data directory's URL, as one record that travels from the client to the broker.
 
 The URL parsers, the handshake, Kombu's transport, the commands that take a URL, and the reference
-all read the fields. To add an option:
-
-1. Add a field here. From a URL, its value is a string.
-2. Validate and apply it in `_require_options` in core/directory.py, which every connection calls.
-3. Add its keyword to `Broker.__init__` and `shared.connect`, which only fill in this record.
-4. Add it to `EFFECTS` in tests/shared/test_directory_options.py, and run `make references`.
+all read the fields. docs/design/architecture.md has the steps for adding an option.
 """
 
 from __future__ import annotations
@@ -22,7 +17,7 @@ def _option(description: str) -> Any:
     return field(default=None, metadata={"description": description})
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class DirectoryOptions:
     """One client's requirements for a directory's broker. `None` accepts the broker's setting."""
 

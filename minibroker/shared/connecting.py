@@ -71,8 +71,9 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
         ValueError: An option is invalid.
     """
     options = DirectoryOptions(
-        fsync, compress, disk_limit, disk_free_limit, drop_oldest, max_message_size
-    )
+        fsync=fsync, compress=compress, disk_limit=disk_limit, disk_free_limit=disk_free_limit,
+        drop_oldest=drop_oldest, max_message_size=max_message_size,
+    )  # fmt: skip
     return connect_with(directory, service, options, timeout)
 
 
