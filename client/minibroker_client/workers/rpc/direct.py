@@ -97,7 +97,7 @@ class DirectSender:
             self._handle(*request)
             del request  # it holds the body, and the caller's context
 
-    def _handle(self, publish: Callable[[], None], reply: Reply) -> None:
+    def _handle(self, publish: Callable[..., object], reply: Reply) -> None:
         self._is_busy, failure = True, None
         try:
             publish()
