@@ -73,6 +73,16 @@ def test_the_package_registers_its_pyinstaller_hooks() -> None:
     assert list(Path(hooks.hook_directories()[0]).glob("hook-minibroker_client.py"))
 
 
+def test_the_hook_omits_the_layers_above_the_broker():
+    """They import the test kit, which would add pytest and every driver to a frozen program."""
+    settings = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))
+    layers = settings["tool"]["importlinter"]["contracts"][0]["layers"]
+    above = set(" | ".join(layers[1 : layers.index("broker")]).split(" | ")) - {"testcontainers"}
+    hook = Path(hooks.hook_directories()[0], "hook-minibroker.py").read_text(encoding="utf-8")
+    omitted = re.search(r"DEVELOPMENT_PACKAGES = frozenset\((.*?)\)", hook, re.DOTALL)[1]
+    assert set(re.findall(r"\w+", omitted)) == above
+
+
 def test_a_missing_module_error_lists_the_available_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

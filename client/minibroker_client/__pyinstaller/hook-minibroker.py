@@ -7,7 +7,9 @@ from pkgutil import iter_modules
 
 from PyInstaller.utils.hooks import collect_submodules
 
-DEVELOPMENT_PACKAGES = frozenset({"cli", "kombu", "recording", "testing"})
+DEVELOPMENT_PACKAGES = frozenset(
+    {"admin", "cli", "container", "kombu", "node", "processes", "recording", "snapshots", "testing"}
+)
 
 _broker = find_spec("minibroker")
 _search_paths = None if _broker is None else _broker.submodule_search_locations
