@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 from ..broker.broker import Broker
 from ..common.advice import caller_location, warn_at
+from ..common.lazy_imports import lazy_getattr
 from ..model.broker_model import BrokerModel
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import Explanation, explain
@@ -465,3 +466,6 @@ class VHostInspector(Assertions):
 
 Questions = VHostInspector
 """An alias of `VHostInspector`, kept for backward compatibility."""
+
+if not TYPE_CHECKING:  # the former path of a class from a higher layer
+    __getattr__ = lazy_getattr(__name__, {"TestVHost": "..kit_broker"})

@@ -1,0 +1,7 @@
+"""The released path of the SQS transport, which programs may pass to `register`."""
+
+from __future__ import annotations
+
+from ..backends.sqs import FEATURES, SQSDriver, transport
+
+__all__ = ["FEATURES", "SQSDriver", "transport"]

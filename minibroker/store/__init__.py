@@ -1,0 +1,5 @@
+"""The former path of `storage`."""
+
+from . import filesystem
+
+__all__ = ["filesystem"]
