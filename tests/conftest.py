@@ -28,7 +28,7 @@ from hypothesis.internal.conjecture import providers
 
 from minibroker.common.descriptors import raise_open_file_limit
 
-from .support import load_balancing, quiet_reports, tiers
+from .support import load_balancing, quiet_reports, socket_leaks, tiers
 from .support.budgets import Budgets
 from .support.file_shares import FileShares
 from .support.hanging import Watchdog
@@ -69,6 +69,7 @@ def pytest_configure(config: pytest.Config) -> None:
     raise_open_file_limit()  # some tests open more than macOS's default of 256
     config.pluginmanager.register(POOL)
     config.pluginmanager.register(tiers)
+    config.pluginmanager.register(socket_leaks)
     if config.option.budgets:
         config.pluginmanager.register(Budgets(config, config.option.budgets))
     worker = getattr(config, "workerinput", {})  # empty outside a pytest-xdist worker
@@ -121,9 +122,10 @@ def every(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture(scope="module")
 def collect_leaked_sockets() -> Iterator[None]:
-    """Collect the sockets that a third-party library leaves open, after the module's tests.
+    """Collect what third-party libraries leave open, after the module's tests.
 
-    Otherwise their `ResourceWarning` would fail a later, unrelated test.
+    Otherwise a `ResourceWarning` would fail a later, unrelated test. This is for what
+    support/socket_leaks.py does not cover, such as asyncio's transports and TLS sockets.
     """
     yield
     with warnings.catch_warnings():
