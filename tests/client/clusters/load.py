@@ -23,7 +23,11 @@ PREFETCH = 20
 
 
 class Load:
-    """Clients of a fanout exchange. Each consumer has a queue, and must receive every message."""
+    """Clients of a fanout exchange. Each consumer has a queue, and must receive every message.
+
+    A publisher opens a new channel after a nack. If a channel's first publish to a quorum queue
+    comes before a dead leader is replaced, RabbitMQ 3.10 nacks all its later publishes too.
+    """
 
     def __init__(self, cluster, queues, seed):
         self.confirmed = {}
@@ -115,21 +119,32 @@ class Load:
             yield f"{publisher}-{next(numbers)}", random.uniform(0, MAX_PAUSE) * slowdown
 
     def _publish(self, url, name):
+        def raise_nack(error, _delay):  # a retry would use the same channel
+            if isinstance(error, MessageNacked):
+                raise error
+
+        retry = {"retry": True, "retry_policy": {"errback": raise_nack}}
         with self._connect(url) as connection:
             producer = connection.Producer(exchange=EXCHANGE, auto_declare=False)
             for message_id, pause in self._schedule(name):
-                with suppress(MessageNacked):
-                    producer.publish("order", message_id=message_id, retry=True)
+                try:
+                    producer.publish("order", message_id=message_id, **retry)
                     self.confirmed[name].append(message_id)
+                except MessageNacked:
+                    with suppress(RecoverableConnectionError):
+                        producer.revive(connection.channel())
                 self._stop_publishing.wait(pause)
 
     async def _publish_async(self, url, name):
         async with await self._connect_async(url) as connection:
             producer = aio.Producer(await connection.channel(), EXCHANGE.name)
             for message_id, pause in self._schedule(name):
-                with suppress(MessageNacked, RecoverableConnectionError):
-                    await producer.publish("order", message_id=message_id)
-                    self.confirmed[name].append(message_id)
+                with suppress(RecoverableConnectionError):
+                    try:
+                        await producer.publish("order", message_id=message_id)
+                        self.confirmed[name].append(message_id)
+                    except MessageNacked:
+                        producer = aio.Producer(await connection.channel(), EXCHANGE.name)
                 await asyncio.sleep(pause)
 
     def _consume(self, url, queue):
