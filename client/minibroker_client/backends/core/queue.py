@@ -28,6 +28,8 @@ COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
 """For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
 A backend may have to scan every message to count them.
 """
+COUNTED_PER_MS = 100
+"""A longer queue's count is cached for longer, so that counting takes a constant share of time."""
 
 
 class QueueUsage(Protocol):
@@ -308,7 +310,8 @@ class RemoteQueue(StoredQueue):
         count -= self.seq - seq
         if count <= COUNT_CACHE_THRESHOLD or self.vhost.now() >= until:
             count = int(self.message_count)
-            self._cached_count = count, self.seq, self.vhost.now() + COUNT_CACHE_TTL_MS
+            ttl = max(COUNT_CACHE_TTL_MS, count // COUNTED_PER_MS)
+            self._cached_count = count, self.seq, self.vhost.now() + ttl
         return count
 
 
