@@ -151,7 +151,8 @@ class Scan:
         # A backend may accept messages for a deleted queue. SQS, which limits topology reads, does
         # so only while it keeps the storage of a temporary queue.
         is_polled = isinstance(remote.topology.store, PolledTopologyStore)
-        remote.topology.refresh(force=not is_polled or bool(remote.vhost.temporary))
+        may_be_deleted = bool(remote.vhost.temporary or answer.deleted_queues)
+        remote.topology.refresh(force=not is_polled or may_be_deleted)
         deleted = self._known_queues - backend_queue_names(remote.vhost)
         return {puts[each.place][0]: each.reason for each in answer.refused} | {
             entry: f"queue '{each.queue}' no longer exists"
