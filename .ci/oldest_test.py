@@ -16,10 +16,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parents[1]
-EXTRAS = "management", "mongodb", "nats", "redis", "speed", "sqs", "yaml"
+EXTRAS = "management", "mongodb", "nats", "postgresql", "redis", "speed", "sqs", "yaml"
 """The extras whose oldest versions are compatible with the other test dependencies."""
+BACKENDS = "mongodb", "nats", "postgresql", "redis", "sqs"
 TESTS = [
-    *(f"tests/client/backends/{backend}" for backend in ("mongodb", "nats", "redis", "sqs")),
+    *(f"tests/client/backends/{backend}" for backend in BACKENDS),
     "tests/client/serialization",
     "tests/management",
     "tests/server/native",

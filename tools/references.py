@@ -65,7 +65,8 @@ connection. `connect_timeout` and the other options apply only to their URL.
 - On SQS, MongoDB, Service Bus and NATS, so do `prefix`, `region`, `envelope` and the options that
   need `envelope`. In a URL they cause a warning.
 - Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`. On
-  SQS, Service Bus and NATS it causes a warning, and MongoDB passes it to pymongo.
+  SQS, Service Bus and NATS it causes a warning. MongoDB passes it to pymongo, and PostgreSQL
+  to libpq.
 - A parameter without a value is ignored with a warning.
 - `as_uri()` omits `heartbeat`, the connect timeout and the `ssl_*` parameters. Use `clone()` to
   copy a connection.
@@ -77,7 +78,7 @@ connection. `connect_timeout` and the other options apply only to their URL.
 | `heartbeat`, `connect_timeout` | the URL |
 | TLS settings | the URL, except on MQTT. `?ssl=false` cannot disable TLS. |
 | `buffer` | `transport_options` |
-| any other option on SQS, MongoDB, Service Bus, NATS or MQTT | `transport_options` |
+| any other option on a backend other than Redis, or on MQTT | `transport_options` |
 | any other option | the URL |
 
 Both override the arguments `heartbeat`, `connect_timeout` and `ssl`, but not

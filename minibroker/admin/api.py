@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from minibroker_client.settings.options import REMOTE, family_of
+from minibroker_client.transport import scheme_of
 
 from ..common.file_urls import from_kombu_url
 from ..common.urls import is_url, read_url
@@ -50,9 +51,9 @@ def chosen_url(url: str | None) -> str:
 
 
 def is_backend_url(url: str) -> bool:
-    """Return whether a URL is for Redis, SQS, MongoDB, Service Bus or NATS."""
+    """Return whether a URL is for a backend, such as Redis or SQS."""
     scheme, found, _ = url.strip().lower().partition("://")
-    family = family_of(scheme.partition("+")[0])
+    family = family_of(scheme_of(scheme).partition("+")[0])
     return bool(found) and family in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
 
 

@@ -33,7 +33,8 @@ contain `@`.
 """
 HOSTLESS_SCHEMES = frozenset({"memory"})
 """Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
-_DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")
+_DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "postg", "sqs")
+"""The beginnings of the schemes. PostgreSQL has `postgres`, `postgresql` and `postgis`."""
 
 
 @dataclass(slots=True)
@@ -182,6 +183,8 @@ def _split_query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
             f"this {scheme}:// URL has no name=value after its '?': in a virtual host, write "
             "%3F for '?'"
         )
+    if scheme.startswith("postg"):  # libpq does not decode `+` as a space
+        query = re.sub(r"(?<=password=)[^&]*", lambda found: found[0].replace("+", "%2B"), query)
     return plain, parse_qsl(query)
 
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from ..support.installed import require_command
-from ..support.servers.backends import SERVERS, BackendServer, RedisServer, servers_of
+from ..support.servers.backends import BackendServer, RedisServer
+from ..support.servers.kinds import SERVERS, servers_of
 
 LISTENING = "0A"
 """The state of a listening socket in /proc/net/tcp."""

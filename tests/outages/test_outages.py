@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from ..support.hanging import disable_watchdog
-from ..support.servers.backends import SERVERS
+from ..support.servers.kinds import SERVERS
 from ..support.servers.shared import shared_server
 from .run import OUTAGES, Counts, Plan, run
 

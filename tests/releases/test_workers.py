@@ -69,7 +69,7 @@ def test_released_and_current_workers_count_crashes_together(released):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("kind", [each for each in KINDS if each not in {"valkey", "ministack"}])
+@pytest.mark.parametrize("kind", sorted(set(KINDS) - {"valkey", "ministack", "postgresql"}))
 def test_released_and_current_workers_run_each_others_retries_on_a_backend(released, kind):
     url, prefix = url_of(shared_server(kind)), f"t{secrets.token_hex(6)}"
     with RpcClient(url, transport_options={"prefix": prefix}) as client:

@@ -11,7 +11,7 @@ from minibroker_client.transport import GROUP
 
 LIBRARIES = (
     "azure.identity", "azure.servicebus", "boto3", "brotli", "lz4.frame", "msgpack", "nats",
-    "pickle", "pymongo", "redis", "yaml", "zstandard",
+    "pickle", "psycopg", "pymongo", "redis", "yaml", "zstandard",
 )  # fmt: skip
 """Optional libraries that are imported when a URL, serializer or compression codec needs them."""
 

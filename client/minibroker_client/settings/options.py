@@ -19,13 +19,14 @@ from minibroker.common.directory_options import DIRECTORY_OPTIONS
 from minibroker.common.text_values import BOOLEANS
 
 ALL = "all"
-REMOTE = "redis sqs mongodb azureservicebus nats"
+REMOTE = "redis sqs mongodb postgresql azureservicebus nats"
 SOCKETS = "amqp minibroker"
 DEFAULT_LEASE = 30.0
 """The default lease duration, in seconds. It also caps `visibility_timeout`."""
 _FAMILIES = {
     "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
-    "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
+    "postgres": "postgresql", "rediss": "redis", "sentinel": "redis", "valkey": "redis",
+    "valkeys": "redis",
 }  # fmt: skip
 BUILT_IN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt sentinel".split())
 OPTION_PARAMETERS = {
@@ -126,10 +127,15 @@ OPTIONS = (
     Option("ack_window", REMOTE,
            "the number of acks that may be delayed briefly to be sent as one batch", kind="number"),
     Option("prefix", f"{REMOTE} mqtt",
-           "a prefix for the names of keys, queues or topics. With `envelope` on Redis and "
-           "MongoDB, it applies only to the data that is not shared with Kombu"),
-    Option("create", "sqs azureservicebus",
-           "`False`: never create or delete queues in the service", kind="flag"),
+           "a prefix for the names of keys, queues or topics; on PostgreSQL, the schema. With "
+           "`envelope` on Redis and MongoDB, it applies only to the data that is not shared with "
+           "Kombu"),
+    Option("create", "sqs postgresql azureservicebus",
+           "`False`: never create or delete queues in the service, or tables on PostgreSQL",
+           kind="flag"),
+    Option("notify", "postgresql",
+           "`False`: poll instead of using `NOTIFY`; `True`: use `LISTEN` even behind a pooler",
+           kind="flag"),
     Option("envelope", "redis sqs mongodb azureservicebus",
            "`\"kombu\"`: read and write Kombu's message format"),
     Option("wait_for_replicas", "redis",

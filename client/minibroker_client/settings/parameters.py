@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, cast
@@ -29,6 +30,7 @@ from .queries import (
     SECRETS,
     discarded_parameters,
     is_discarded_secret,
+    is_for_driver,
     options_for_urls,
     url_options,
     why_not_in_url,
@@ -78,9 +80,13 @@ They are needed because the path holds the socket's location.
 """
 _HOST_TRANSPORTS = frozenset({
     "amqp", "amqps", "minibroker", "minibrokers", "mongodb", "nats", "redis", "rediss", "valkey",
-    "sentinel", "valkeys",
+    "sentinel", "valkeys", "postgres", "postgresql",
 })  # fmt: skip
 """The transports that connect to a host and port."""
+_LIBPQ_SECRET = re.compile(
+    r"(?:(?<=sslpassword=)|(?<=oauth_client_secret=)|(?<=scram_(?:client|server)_key=))[^&]+"
+)
+"""Matches the values of libpq's secret URL parameters, other than `password`."""
 
 
 @dataclass(slots=True)
@@ -214,15 +220,14 @@ class Parameters:
         user = self.userid or ""
         password = (self._secret() if include_password else mask) if self.password else ""
         host = self.hostname or ""
-        if host.startswith("/"):
+        query = self.query if include_password else _LIBPQ_SECRET.sub(mask, self.query)
+        if host.startswith("/") and family_of(self.transport) != "postgresql":
             login = f"{quote(user, safe='')}{password and f':{password}'}"
             vhost = "" if self.virtual_host == "/" else f"virtual_host={quote(self.virtual_host)}"
-            query = "&".join(filter(None, (vhost, self.query)))
+            query = "&".join(filter(None, (vhost, query)))
             path = quote(host) + (query and f"?{query}")
             return f"{self.transport}+unix://{login and f'{login}@'}{path}"
-        return write_url(
-            self.transport, host, self.port, self.virtual_host, user, password, self.query
-        )
+        return write_url(self.transport, host, self.port, self.virtual_host, user, password, query)
 
     def _secret(self) -> str:
         secret = self.password() if callable(self.password) else self.password
@@ -293,6 +298,9 @@ def parse_url(url: str) -> dict[str, Any]:
         specified = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
         found |= {name: value or None for name, value in specified.items()}
         query = [(name, value) for name, value in query if name not in _SOCKETS_QUERY]
+    if family_of(found["transport"]) == "postgresql":  # libpq also accepts it in the query string
+        found["password"] = dict(query).get("password", parts.password)
+        query = [(name, value) for name, value in query if name != "password"]
     return found | _read_query(scheme_of(scheme), query)
 
 
@@ -317,7 +325,7 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
                 rest.append((name, value))
         elif scheme == "file" and name == "shared":
             rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
-        elif name in options or (has_own_query(scheme) and name.lower() not in SECRETS):
+        elif name in options or is_for_driver(scheme, name):
             rest.append((name, value))
         elif not is_discarded_secret(scheme, name):
             raise _invalid_parameter(scheme, name)

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from minibroker.common.advice import did_you_mean
+from minibroker.common.urls import has_own_query
 
 from .options import (
     BUILT_IN,
@@ -24,7 +25,7 @@ from .options import (
 
 _OTHER_PARAMETERS = {"azureservicebus": {"usedevelopmentemulator"}, "nats": (), "sqs": ()}
 """The backends whose URLs accept any parameter, with the ones that are used but are no options.
-MongoDB's and MQTT's own code reports unknown parameters, and other URLs reject them.
+The MongoDB, PostgreSQL and MQTT code reports unknown parameters, and other URLs reject them.
 """
 SECRETS = frozenset(each.name for each in OPTIONS if each.kind == "secret")
 _PARAMETER = re.compile(r"[?&]([\w.-]+)=([^&]*)")
@@ -39,6 +40,13 @@ that accept any parameter, so applying them there would hide the messages that i
 
 def _accepts_any_parameter(scheme: str) -> bool:
     return family_of(scheme) in {"mongodb", *_OTHER_PARAMETERS}
+
+
+def is_for_driver(scheme: str, name: str) -> bool:
+    """Return whether a URL passes on a parameter that is not one of its transport options."""
+    if family_of(scheme) == "postgresql" and name != "ssl":
+        return all(each.name != name.lower() for each in OPTIONS)
+    return has_own_query(scheme) and name.lower() not in SECRETS
 
 
 def is_discarded_secret(scheme: str, name: str) -> bool:
@@ -58,8 +66,8 @@ def options_for_urls(scheme: str) -> dict[str, Option]:
     }
     if _accepts_any_parameter(scheme):
         options = {name: each for name, each in options.items() if name not in _DATA_LOCATIONS}
-    if "mongodb" in families:
-        del options["ssl"]  # pymongo has a parameter of this name
+    if families & {"mongodb", "postgresql"}:
+        del options["ssl"]  # pymongo and libpq have a parameter of this name
     if not families <= BUILT_IN:  # a third-party transport receives these in its `Address`
         options |= {each.name: each for each in OPTIONS if each.name in {"heartbeat", "ssl"}}
     return options

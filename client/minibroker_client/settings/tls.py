@@ -10,6 +10,7 @@ TLS_SCHEMES = frozenset({"amqps", "minibrokers", "mqtts", "rediss", "valkeys"})
 SUPPORTED_KEYS = {
     "sqs": ("ca_certs", "cert_reqs", "certfile", "keyfile"),
     "mongodb": ("ca_certs", "cert_reqs", "certfile", "check_hostname", "keyfile", "password"),
+    "postgresql": ("ca_certs", "cert_reqs", "certfile", "check_hostname", "keyfile", "password"),
     "azureservicebus": ("ca_certs",),
 }
 """The backends that use only some keys of the `ssl` dict. Other transports reject unknown keys."""

@@ -42,6 +42,8 @@ _MODULES = {
     "mongodb": "minibroker_client.backends.mongodb",
     "mongodb+srv": "minibroker_client.backends.mongodb",
     "nats": "minibroker_client.backends.nats",
+    "postgres": "minibroker_client.backends.postgresql",
+    "postgresql": "minibroker_client.backends.postgresql",
     "redis": "minibroker_client.backends.redis",
     "rediss": "minibroker_client.backends.redis",
     "sentinel": "minibroker_client.backends.redis",
@@ -53,8 +55,14 @@ TRANSPORT_ALIASES = _MODULES
 """Kombu's name for the scheme table. Its values are modules with a `transport` attribute; see
 docs/backends/writing-a-transport.md.
 """
-_SCHEME_SYNONYMS = {"librabbitmq": "amqp", "pyamqp": "amqp"}
-"""The library names that Kombu and Celery accept as synonyms for `amqp`."""
+_SCHEME_SYNONYMS = {
+    "librabbitmq": "amqp", "pyamqp": "amqp", "postgis": "postgresql",
+    **{
+        f"postgresql+{library}": "postgresql"
+        for library in ("asyncpg", "psycopg", "psycopg2")
+    },
+}  # fmt: skip
+"""Kombu's and Celery's synonyms for `amqp`, and GeoDjango's and SQLAlchemy's for `postgresql`."""
 _KOMBU_CLASS_PATTERN = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
 """Matches the dotted path of a Kombu transport class."""
 _BRIDGE_ONLY_MODULES = {

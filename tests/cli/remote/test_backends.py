@@ -26,7 +26,7 @@ from ...support.waiting import wait_until
 from .conftest import Command
 
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-FIVE = ("redis", "ministack", "mongodb", "nats", "azureservicebus")
+BACKENDS = ("redis", "ministack", "mongodb", "postgresql", "nats", "azureservicebus")
 
 
 def on(*kinds):
@@ -109,7 +109,7 @@ def before_put(monkeypatch):
     return install
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_queues_counts_all_priorities_and_purge_deletes_them(cli, app):
     app.declare("urgent", arguments={"x-max-priority": 1})
     app.publish("urgent", "a")
@@ -123,7 +123,7 @@ def test_queues_counts_all_priorities_and_purge_deletes_them(cli, app):
     assert found == [("jobs", 0, None), ("other", 0, None), ("urgent", 0, None)]
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_publish_stores_a_message_or_reports_that_it_was_dropped(cli, app):
     app.bind("jobs", "order.*")
     cli("publish", "order.new", "a", "--exchange=events", "--header=n=1", "--property=type=t")
@@ -133,7 +133,7 @@ def test_publish_stores_a_message_or_reports_that_it_was_dropped(cli, app):
     assert "queue 'missing' does not exist, so the message was dropped" in cli.errors
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_peek_keeps_the_messages_and_says_that_it_counts_as_a_delivery(cli, app):
     app.publish("jobs", ["ann", "bob", "cy"])
     assert len(cli("peek", "jobs", "--count=2")) == 3
@@ -144,7 +144,7 @@ def test_peek_keeps_the_messages_and_says_that_it_counts_as_a_delivery(cli, app)
     assert app.bodies("jobs") == "annbobcy"
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_peek_does_not_take_a_message_over_its_delivery_limit(cli, app):
     app.declare("limited", arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
     app.publish("limited", "a")
@@ -154,7 +154,7 @@ def test_peek_does_not_take_a_message_over_its_delivery_limit(cli, app):
     assert app.bodies("limited") == "a"
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_move_keeps_the_route_and_the_properties(cli, app, small_batches):
     app.bind("jobs", "order.*")
     app.publish("order.new", "abcdef", exchange="events", headers={"n": 1}, correlation_id="c")
@@ -170,7 +170,7 @@ def test_move_keeps_the_route_and_the_properties(cli, app, small_batches):
     assert not app.drain("jobs")
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_an_unroutable_message_stays_in_its_queue(cli, app):
     app.bind("other", "known")
     app.publish("jobs", "ab")
@@ -180,7 +180,7 @@ def test_an_unroutable_message_stays_in_its_queue(cli, app):
     assert app.bodies("other") == "ab"
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_a_move_ends_although_its_messages_return(cli, app, small_batches):
     app.bind("jobs", "#")
     app.publish("jobs", "abc")
@@ -188,7 +188,7 @@ def test_a_move_ends_although_its_messages_return(cli, app, small_batches):
     assert app.bodies("jobs") == "abc"
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_requeue_returns_dead_letters_to_their_queues(cli, app):
     app.declare("dead")
     app.declare("first", "second", arguments=DEAD_LETTERS)
@@ -417,7 +417,7 @@ def test_the_next_url_is_tried_and_ignored_options_are_reported(cli, app, unused
     assert "'sep' is ignored without envelope" in cli.errors
 
 
-@on(*FIVE)
+@on(*BACKENDS)
 def test_an_unreachable_backend_is_one_line_without_the_password(kind, capsys, unused_address):
     shared_server(kind)  # skips the test if the backend's library is missing
     scheme = "sqs" if kind == "ministack" else kind

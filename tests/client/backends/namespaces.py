@@ -39,7 +39,7 @@ __all__ = [
 ]  # fmt: skip
 
 HOWTO = Path(__file__).resolve().parents[3] / "docs/backends/writing-a-transport.md"
-_ALL = ["redis", "valkey", "moto", "ministack", "mongodb", "nats", "azureservicebus"]
+_ALL = ["redis", "valkey", "moto", "ministack", "mongodb", "postgresql", "nats", "azureservicebus"]
 KINDS = [
     kind for kind in _ALL if kind in os.environ.get("MINIBROKER_TEST_SYSTEMS", kind).split(",")
 ]

@@ -11,8 +11,7 @@ import pytest
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import LeaseLost
 
-from ...support.servers.backends import SERVERS
-from ...support.servers.kinds import create_server
+from ...support.servers.kinds import SERVERS, create_server
 from ...support.waiting import TIMEOUT
 from .namespaces import KINDS, url_of
 

@@ -15,7 +15,7 @@ from .runs import spelled
 
 SERVER_KINDS = {
     "redis": "redis", "sentinel": "redis", "sqs": "moto", "mongodb": "mongodb", "nats": "nats",
-    "azureservicebus": "azureservicebus", "mqtt": "mosquitto",
+    "azureservicebus": "azureservicebus", "mqtt": "mosquitto", "postgresql": "postgresql",
 }  # fmt: skip
 
 

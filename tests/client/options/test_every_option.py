@@ -156,8 +156,8 @@ def test_every_entry_point_passes_an_option_to_its_transport(
     for entry in sorted(BRIDGES) if scheme == "mqtt" else ENTRY_POINTS:
         with expected_warning(option, entry):
             address = address_from(entry, scheme, spelling, {name: value}, **others)
-        if (name, scheme, spelling) == ("ssl", "mongodb", "url"):
-            assert address.query == "ssl=True"  # pymongo's own parameter
+        if (name, spelling) == ("ssl", "url") and scheme in {"mongodb", "postgresql"}:
+            assert address.query == "ssl=True"  # pymongo's or libpq's own parameter
         elif name in OPTION_PARAMETERS:  # the first use subtracts the elapsed time from a timeout
             assert getattr(address, OPTION_PARAMETERS[name]) == pytest.approx(value, abs=1), entry
         elif option.kind == "object":

@@ -69,6 +69,9 @@ def ssl(site):
         with client:
             if site.scheme == "nats":
                 client.sendall(b'INFO {"tls_required":true,"max_payload":1024}\r\n')
+            elif site.scheme == "postgresql":
+                client.recv(8)  # SSLRequest
+                client.sendall(b"S")
             received.append(client.recv(2))
 
     listener = socket.create_server(("127.0.0.1", 0))
@@ -211,7 +214,18 @@ def prefix(site):
     assert _count(site.connect(prefix=f"{site.unique}x")) == 1
 
 
+def notify(site):
+    assert (_driver(site.connect(False)).channel, _driver(site.connect()).channel) == (
+        "",
+        site.unique,
+    )
+
+
 def create(site):
+    if site.scheme == "postgresql":
+        with pytest.raises(ERRORS, match="create=False"):
+            site.connect(False)
+        return
     site.connect(False).channel().exchange_declare("local", "direct", auto_delete=False)
     with pytest.raises(NotFound):  # the declaration is not stored in the service
         site.connect().channel().exchange_declare("local", "direct", passive=True)

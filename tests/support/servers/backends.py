@@ -370,21 +370,3 @@ class MosquittoServer(BackendServer):
         ]
         settings.write_text("\n".join(lines) + "\n", encoding="utf-8")
         return [program, "-c", settings]
-
-
-SERVERS: Sequence[type[BackendServer]] = (
-    RedisServer,
-    ValkeyServer,
-    NatsServer,
-    MotoServer,
-    MinistackServer,
-    MongoServer,
-    ServiceBusServer,
-    MosquittoServer,
-)
-
-
-def servers_of(backend: str) -> list[type[BackendServer]]:
-    """Return a backend's server classes, or only the first if a real service is used."""
-    found = [server for server in SERVERS if server.backend == backend]
-    return found[:1] if os.environ.get(found[0].variable) else found

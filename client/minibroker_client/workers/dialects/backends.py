@@ -1,14 +1,16 @@
-"""The dialect of Redis, SQS, MongoDB, Service Bus and NATS."""
+"""The dialect of the backends: Redis, SQS and so on."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.wire.amqp.table import encode_table
 
 from ...exceptions import MessageNacked, MessageReturned, NotFound, NotSupported, PreconditionFailed
+from ...settings.options import family_of
 from ...support.sqs_arguments import DELAY_HEADER
 from ...transport.property_records import to_field_table
 from ..common import RETRY_INTERVAL, NoRoomForQueue
@@ -17,11 +19,17 @@ from .rabbitmq import Dialect, Step
 
 if TYPE_CHECKING:
     from ...aio.shells.threaded import ThreadedShell
+    from ...backends.postgresql.transactions import Target
     from ...transport.base import Declared
     from ..outgoing import JobMessage, Outgoing
 
-NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
-"""The backends that reject a message if another client has just deleted its queue."""
+NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats", "postgresql"})
+"""The backends that reject or return a message if another client has just deleted its queue."""
+
+
+def delay_headers(delay: int) -> dict[str, int]:
+    """Return the headers for the backend's own delay, which rounds milliseconds up to seconds."""
+    return {DELAY_HEADER: math.ceil(delay / 1000)} if delay else {}
 
 
 class BackendDialect(Dialect):
@@ -53,7 +61,7 @@ class BackendDialect(Dialect):
 
     @property
     def _scheme(self) -> str:
-        return self._url.transport
+        return family_of(self._url.transport)
 
     async def before_reconnect(self) -> None:
         """Pause after a forbidden receive, because every attempt makes billed requests."""
@@ -133,9 +141,14 @@ class BackendDialect(Dialect):
     async def send_delayed(
         self, outgoing: Outgoing, messages: list[JobMessage], declare: Step
     ) -> None:
-        """Publish messages with the backend's own delay, which is in whole seconds."""
-        headers = {DELAY_HEADER: math.ceil(outgoing.delay / 1000)}
-        await self._pool.send_batch(outgoing.queue, messages, headers=headers)
+        """Publish messages with the backend's own delay."""
+        await self._pool.send_batch(outgoing.queue, messages, headers=delay_headers(outgoing.delay))
+
+    async def transaction_target(self, queue: str) -> Target:
+        """Describe a PostgreSQL queue for `transaction=`. Raises `NotFound` if it is missing."""
+        from ...backends.postgresql.transactions import find_target  # noqa: PLC0415 -- optional
+
+        return await self._backend.call(partial(find_target, self._backend._inner, queue))
 
     async def declare_reply_queue(self, name: str) -> None:
         """Declare an exclusive queue, which a backend restores even without a registry."""

@@ -8,6 +8,7 @@ from ..namespaces import KINDS
 from .base import Resolver
 from .mongodb import FaultyMongoDB
 from .nats import FaultyNats
+from .postgresql import FaultyPostgres
 from .redis import FaultyRedis, FaultyValkey
 from .servicebus import FaultyServiceBus
 from .sqs import FaultySQS
@@ -18,6 +19,7 @@ SERVERS = {
     "valkey": FaultyValkey,
     "moto": FaultySQS,
     "mongodb": FaultyMongoDB,
+    "postgresql": FaultyPostgres,
     "azureservicebus": FaultyServiceBus,
 }
 

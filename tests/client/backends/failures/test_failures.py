@@ -140,7 +140,7 @@ def test_work_continues_after_a_failure_including_jobs_that_fell_due(
 def bridging(server, options, queue, *bodies):
     """Run a link that drops unfit messages, and yield a function that returns its health."""
     options = {name: value for name, value in options.items() if not name.startswith("interval")}
-    with Broker() as source, Connection(source) as connection:
+    with Broker(profile="rabbitmq-3.13") as source, Connection(source) as connection:
         publish(connection, queue, *bodies)
         link = BridgeLink(
             name="up", source=source, queue=queue, target=server.url, exchange="", unfit="drop",

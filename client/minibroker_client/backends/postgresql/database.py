@@ -1,0 +1,234 @@
+"""One connection to PostgreSQL, on which each statement is a transaction of its own.
+
+Statements use `psycopg.pq`, psycopg's libpq interface, because a cursor cannot time out when the
+server stops responding. None changes a session setting: behind a pooler in transaction mode, each
+statement may run in a different session.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import select
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from ...transport.base import Address
+from ..core.driver import MIB, DriverError
+from ..core.shared import import_optional
+from .parameters import libpq_parameters
+
+Parameter = str | int | bytes | None
+Row = list[Any]
+
+REPLY_TIMEOUT = 12.0
+"""Seconds of silence after which the server counts as dead."""
+SLOWEST_WRITE_RATE = 4 * MIB
+"""Bytes per second. The time that a server needs to store large bodies extends the timeout."""
+WAIT_INTERVAL = 0.25
+"""Seconds after which a waiting thread checks whether the connection has been closed."""
+SESSION = "SELECT pg_backend_pid(), current_setting('transaction_read_only')::boolean"
+READ_ONLY = "25006"
+CONFLICTS = frozenset({"40001", "40P01"})
+"""The SQLSTATEs of a serialization failure and a deadlock, which roll the statement back."""
+MAX_CONFLICTS = 100
+DURABLE_COMMIT = (
+    "CASE current_setting('synchronous_commit') "
+    "WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"
+)
+"""An expression that makes its own transaction durable, if the role or server would not."""
+
+
+def _decode_integer(value: bytes) -> int:
+    return int.from_bytes(value, signed=True)
+
+
+_DECODERS: dict[int, Callable[[bytes], Any]] = {
+    16: b"\1".__eq__, 20: _decode_integer, 21: _decode_integer, 23: _decode_integer,
+    25: bytes.decode,
+}  # fmt: skip
+"""The decoders of boolean, bigint, smallint, integer and text, by type OID."""
+
+
+class StatementError(DriverError):
+    """The server has rejected a statement with the code `sqlstate`."""
+
+    def __init__(self, text: str, sqlstate: str) -> None:
+        super().__init__(text)
+        self.sqlstate = sqlstate
+
+
+def escape(text: str) -> str:
+    """Convert text to printable ASCII. PostgreSQL rejects NUL, and a database need not be UTF-8."""
+    return text.encode("unicode_escape").decode()
+
+
+def unescape(text: str) -> str:
+    """Reverse `escape`."""
+    return text.encode("latin-1", "backslashreplace").decode("unicode_escape")
+
+
+def array(values: Sequence[int | str]) -> str:
+    """Format an array parameter. JSON quotes printable ASCII as PostgreSQL's arrays do."""
+    return f"{{{json.dumps(values)[1:-1]}}}"
+
+
+class Database:
+    """A connection that runs one statement at a time. Thread-safe."""
+
+    def __init__(self, address: Address) -> None:
+        psycopg = import_optional("psycopg", "postgresql")
+        self._pq, self._error = psycopg.pq, psycopg.Error
+        self._write_errors = address.write_errors
+        self.lock = threading.RLock()
+        """Held during a statement."""
+        self._is_closed = False
+        self._results: list[Any] = []
+        """The results of the latest statement."""
+        try:
+            self._connection = psycopg.connect(**libpq_parameters(address), autocommit=True)
+        except psycopg.ProgrammingError as error:
+            raise ValueError(f"postgresql:// {error}") from error
+        except (psycopg.Error, UnicodeError) as error:
+            raise DriverError(_describe(error)) from error
+        self._pgconn = self._connection.pgconn
+        self._socket: int = self._pgconn.socket
+        self._preparable, self._prepared_name = "", b""
+        try:
+            [(pid, is_read_only)] = self.run(SESSION)
+        except BaseException:
+            self.close()
+            raise
+        self.is_read_only: bool = is_read_only
+        self.is_direct: bool = pid == self._pgconn.backend_pid
+        """Whether there is no pooler, which would announce a process ID of its own."""
+
+    def allow_preparing(self, statement: str) -> None:
+        """Save the planning of one frequent statement, unless there is a pooler.
+
+        Its plan must not depend on statistics, because the server keeps using it as tables grow.
+        """
+        self._preparable = statement if self.is_direct else ""
+
+    def run(self, statement: str, *parameters: Parameter) -> list[Row]:
+        """Run and commit a statement with the placeholders `$1`, `$2`, …, and return its rows."""
+        values = [
+            each if each is None or isinstance(each, bytes) else str(each).encode()
+            for each in parameters
+        ]
+        is_binary = [isinstance(each, bytes) for each in parameters]
+        timeout = REPLY_TIMEOUT + sum(map(len, filter(None, values))) / SLOWEST_WRITE_RATE
+        send, arguments = self._pgconn.send_query_params, [statement.encode(), values, None]
+        if statement == self._preparable:
+            send, arguments = self._pgconn.send_query_prepared, [self._prepare(), values]
+        arguments += [is_binary, self._pq.Format.BINARY]
+        conflicts = 0
+        while True:
+            try:
+                return _rows(self._execute(send, arguments, timeout))
+            except StatementError as error:
+                conflicts += 1
+                if error.sqlstate not in CONFLICTS or conflicts == MAX_CONFLICTS:
+                    raise
+
+    def _prepare(self) -> bytes:
+        if not self._prepared_name:
+            name = secrets.token_hex(8).encode()  # an interrupted attempt may have used a name
+            arguments = name, self._preparable.encode()
+            self._execute(self._pgconn.send_prepare, arguments, REPLY_TIMEOUT)
+            self._prepared_name = name
+        return self._prepared_name
+
+    def run_script(self, statements: str) -> None:
+        """Run statements without parameters in one transaction."""
+        self._execute(self._pgconn.send_query, [statements.encode()], REPLY_TIMEOUT)
+
+    def _execute(self, send: Callable[..., None], arguments: Sequence[Any], timeout: float) -> Any:
+        results: list[Any] = []
+        with self.lock:
+            if self._is_closed:
+                raise DriverError("PostgreSQL: the connection is closed")
+            try:
+                self._receive(timeout)  # a signal may have interrupted the previous statement
+                self._results = results
+                send(*arguments)
+                self._receive(timeout)
+            except self._error as error:
+                self._raise_if_failed(results)  # the server's reason for disconnecting
+                raise DriverError(_describe(error)) from error
+            # The commit follows the rows, and only the end of the reply shows that it succeeded.
+            self._raise_if_failed(results)
+            if self._pgconn.status != self._pq.ConnStatus.OK:
+                raise DriverError("PostgreSQL: the server has closed the connection")
+        return results[-1]
+
+    def _receive(self, timeout: float) -> None:
+        """Send the rest of the current statement, if there is one, and collect its results."""
+        pgconn, active, silence = self._pgconn, self._pq.TransactionStatus.ACTIVE, 0.0
+        while pgconn.transaction_status == active:
+            is_sending = bool(pgconn.flush())
+            if not (is_sending or pgconn.is_busy()):
+                if (result := pgconn.get_result()) is not None:
+                    self._results.append(result)
+            elif _wait([self._socket], is_sending, WAIT_INTERVAL):
+                pgconn.consume_input()
+                silence = 0.0
+            elif (silence := silence + WAIT_INTERVAL) >= timeout or self._is_closed:
+                self.close()
+                raise DriverError(f"PostgreSQL: no response within {silence:g} seconds")
+
+    def _raise_if_failed(self, results: Sequence[Any]) -> None:
+        for result in results:
+            if result.status == self._pq.ExecStatus.FATAL_ERROR:
+                field = self._pq.DiagnosticField
+                sqlstate = (result.error_field(field.SQLSTATE) or b"").decode()
+                if sqlstate == READ_ONLY:
+                    self._write_errors.add(sqlstate)
+                # The other fields may quote a message's contents.
+                text = result.error_field(field.MESSAGE_PRIMARY) or result.error_message
+                raise StatementError(_describe(text.decode(errors="replace")), sqlstate)
+
+    def notifications(self, stop: int) -> Iterator[str]:
+        """Yield the payload of each notification, until the descriptor `stop` is readable."""
+        try:
+            while True:
+                while notification := self._pgconn.notifies():
+                    yield notification.extra.decode(errors="replace")
+                if stop in _wait([self._socket, stop], False, None):
+                    return
+                self._pgconn.consume_input()
+        except self._error as error:
+            raise DriverError(_describe(error)) from error
+
+    def close(self) -> None:
+        """Disconnect, without waiting for an unresponsive server."""
+        self._is_closed = True
+        with self.lock:
+            self._connection.close()
+
+
+def _describe(error: object) -> str:
+    return f"PostgreSQL: {' '.join(str(error).split())}"
+
+
+def _rows(result: Any) -> list[Row]:
+    decoders = [_DECODERS.get(result.ftype(column), bytes) for column in range(result.nfields)]
+    return [
+        [
+            None if (value := result.get_value(row, column)) is None else decode(value)
+            for column, decode in enumerate(decoders)
+        ]
+        for row in range(result.ntuples)
+    ]
+
+
+def _wait(sockets: list[int], or_writable: bool, seconds: float | None) -> list[int]:
+    """Wait until sockets are readable, and return them."""
+    if not hasattr(select, "poll"):  # Windows, or eventlet
+        found = select.select(sockets, sockets if or_writable else [], sockets, seconds)
+        return [each for group in found for each in group]
+    poller = select.poll()  # `select` rejects descriptors above 1023
+    for each in sockets:
+        poller.register(each, select.POLLIN | (select.POLLOUT if or_writable else 0))
+    return [each for each, _ in poller.poll(None if seconds is None else seconds * 1000)]

@@ -1,0 +1,85 @@
+"""Converts an address to libpq's connection parameters.
+
+A part that the URL omits is not passed, so that libpq's environment variables, service file and
+password file apply. Source: PostgreSQL manual, "Connection Strings" and "SSL Support".
+"""
+
+from __future__ import annotations
+
+import math
+import ssl
+from typing import Any
+from urllib.parse import parse_qsl, unquote
+
+from minibroker.common.advice import did_you_mean
+from minibroker.common.text_values import BOOLEANS
+
+from ...settings.queries import options_for_urls
+from ...transport.base import Address
+from ..core.shared import import_optional, tls_options
+
+DEFAULT_CONNECT_TIMEOUT = 30
+DEFAULTS = {
+    "client_encoding": "UTF8",
+    "fallback_application_name": "minibroker",
+    # The operating system's default of two hours exceeds the idle timeout of NAT gateways.
+    "keepalives_idle": "60",
+}
+
+
+def libpq_parameters(address: Address) -> dict[str, Any]:
+    """Return the arguments of `psycopg.connect`. Raises `ValueError` for an unknown parameter."""
+    hosts, ports = _split_hosts(address)
+    parts = {
+        "host": hosts, "port": ports, "user": address.userid, "password": address.password,
+        "dbname": address.virtual_host.removeprefix("/"),
+        "connect_timeout": math.ceil(address.connect_timeout or DEFAULT_CONNECT_TIMEOUT),
+    }  # fmt: skip
+    given = {name: value for name, value in parts.items() if value}
+    return DEFAULTS | given | _query_parameters(address) | _tls_parameters(address)
+
+
+def _split_hosts(address: Address) -> tuple[str, str]:
+    """Split `a:1,[::1]:2` into libpq's two comma-separated lists."""
+    if "," not in (address.hostname or ""):
+        return address.hostname or "", str(address.port or "")
+    hosts, ports = [], []
+    for each in str(address.hostname).split(","):
+        host, _, port = each[1:].partition("]") if each.startswith("[") else each.partition(":")
+        hosts.append(unquote(host))
+        ports.append(port.removeprefix(":"))
+    return ",".join(hosts), ",".join(ports)
+
+
+def _query_parameters(address: Address) -> dict[str, str]:
+    options = options_for_urls(address.transport)
+    found = {name: text for name, text in parse_qsl(address.query) if name not in options}
+    if mode := found.pop("ssl", None):  # JDBC has `ssl=true`, and asyncpg `ssl=require`
+        flag = BOOLEANS.get(mode.lower())
+        found.setdefault("sslmode", mode if flag is None else "require" if flag else "disable")
+    conninfo = import_optional("psycopg", "postgresql").pq.Conninfo
+    known = [each.keyword.decode() for each in conninfo.get_defaults()]
+    for name in sorted(found.keys() - known):
+        raise ValueError(
+            f"unknown parameter {name!r} in postgresql:// URL: it is neither a transport option "
+            f"nor a parameter of the installed libpq{did_you_mean(name, [*known, *options])}"
+        )
+    return found
+
+
+def _tls_parameters(address: Address) -> dict[str, str]:
+    """Convert the `ssl` argument, which verifies the server as it does on every transport."""
+    if not address.ssl:
+        return {}
+    given = tls_options(address)
+    named = {"sslcert": "certfile", "sslkey": "keyfile", "sslpassword": "password"}
+    found = {name: given[key] for name, key in named.items() if given.get(key)}
+    if "sslcert" in found:
+        found.setdefault("sslkey", found["sslcert"])
+    if given.get("cert_reqs") == ssl.CERT_NONE:
+        return found | {"sslmode": "require"}
+    in_url = dict(parse_qsl(address.query)).get("sslrootcert")
+    # The `system` of a libpq from a wheel refers to the machine that built the wheel.
+    trusted = given.get("ca_certs") or in_url or ssl.get_default_verify_paths().cafile or "system"
+    mode = "verify-ca" if given.get("check_hostname") is False else "verify-full"
+    return found | {"sslmode": mode, "sslrootcert": trusted}

@@ -1,0 +1,94 @@
+"""The tables, and their creation. docs/backends/postgresql.md repeats the SQL.
+
+`state` has one row, with the format version of the tables and the version of the topology. In
+`messages`, `due` is null for a ready message, and otherwise the end of its delay or lease. The two
+kinds have separate indexes, so that neither slows the search for the other. Queue names and
+topology entries are stored in the form that `escape` returns.
+"""
+
+from __future__ import annotations
+
+import re
+
+from ...transport.base import Address
+from ..core.driver import DriverError
+from .database import Database, StatementError
+
+DEFAULT_NAME = "minibroker"
+FORMAT = 1
+CREATE_SCHEMA = "CREATE SCHEMA {schema};\n"
+CREATE_TABLES = """\
+CREATE TABLE {schema}.state (
+    format integer PRIMARY KEY, epoch bigint NOT NULL DEFAULT random() * 1e15,
+    changes bigint NOT NULL DEFAULT 0, stamp bigint NOT NULL DEFAULT 0);
+INSERT INTO {schema}.state VALUES (1);
+CREATE TABLE {schema}.topology (digest text PRIMARY KEY, key text NOT NULL, value text NOT NULL);
+CREATE TABLE {schema}.clients (
+    id text PRIMARY KEY, value text NOT NULL, until timestamptz NOT NULL);
+CREATE TABLE {schema}.messages (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, queue text COLLATE "C" NOT NULL,
+    priority integer NOT NULL DEFAULT 0, due timestamptz, expires bigint, token bigint,
+    deliveries integer NOT NULL DEFAULT 0, fields text, body bytea NOT NULL
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000,
+        vacuum_index_cleanup = on);
+CREATE INDEX ready ON {schema}.messages (queue, priority DESC, id) WHERE due IS NULL;
+CREATE INDEX waiting ON {schema}.messages (queue, due) WHERE due IS NOT NULL;
+"""
+"""By default, autovacuum waits until a fifth of a table is dead, and skips the indexes if few pages
+have dead rows. Every lease would pass those index entries, so its cost would grow with the backlog.
+"""
+ALREADY_EXISTS = frozenset({"23505", "42710", "42P06", "42P07"})
+"""The SQLSTATEs of a creation that another client has just committed."""
+
+
+class Schema:
+    """The schema that the `prefix` option names."""
+
+    def __init__(self, address: Address) -> None:
+        self.name = str(address.options.get("prefix") or DEFAULT_NAME)
+        """The name of the schema, and of the channel for notifications."""
+        if not re.fullmatch(r"[A-Za-z0-9_.-]{1,63}", self.name):
+            raise ValueError(
+                "prefix is the name of a PostgreSQL schema: use up to 63 ASCII letters, digits, "
+                f"'_', '.' and '-', got {self.name!r}"
+            )
+        self.quoted = f'"{self.name}"'
+        self._may_create = address.options.get("create", True)
+
+    def sql(self, template: str) -> str:
+        """Replace `{schema}` in a statement. An identifier cannot be a parameter."""
+        return template.replace("{schema}", self.quoted)
+
+    def prepare(self, database: Database) -> None:
+        """Create the tables unless they exist, and check their format."""
+        # `CREATE INDEX IF NOT EXISTS` would wait for every open transaction that has sent a job.
+        has_schema, has_tables = self._find(database)
+        if not has_tables:
+            self._create(database, has_schema)
+        found = database.run(self.sql("SELECT max(format) FROM {schema}.state"))[0][0]
+        if found is None:  # the tables were truncated
+            restore = "INSERT INTO {schema}.state VALUES ($1) ON CONFLICT DO NOTHING"
+            database.run(self.sql(restore), FORMAT)
+        elif found != FORMAT:
+            raise DriverError(
+                f"PostgreSQL: the tables in schema {self.name!r} have format {found}, but this "
+                f"version supports only format {FORMAT}: upgrade MiniBroker"
+            )
+
+    def _find(self, database: Database) -> tuple[bool, bool]:
+        [(has_schema, has_tables)] = database.run(
+            "SELECT to_regnamespace($1) IS NOT NULL, to_regclass($1 || '.state') IS NOT NULL",
+            self.quoted,
+        )
+        return has_schema, has_tables
+
+    def _create(self, database: Database, has_schema: bool) -> None:
+        advice = "Create them with the SQL in docs/backends/postgresql.md"
+        missing = f"the tables in schema {self.name!r} do not exist"
+        if not self._may_create:
+            raise DriverError(f"PostgreSQL: {missing}, and create=False is set. {advice}")
+        try:
+            database.run_script(self.sql(("" if has_schema else CREATE_SCHEMA) + CREATE_TABLES))
+        except StatementError as error:
+            if error.sqlstate not in ALREADY_EXISTS or not self._find(database)[1]:
+                raise DriverError(f"{error}, so {missing}. {advice}") from error

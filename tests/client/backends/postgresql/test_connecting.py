@@ -1,0 +1,140 @@
+"""URLs, TLS and standbys."""
+
+import ssl
+import subprocess
+from urllib.parse import quote
+
+import pytest
+import trustme
+
+from minibroker.admin.api import is_backend_url
+from minibroker_client import Connection
+from minibroker_client.backends.postgresql.parameters import DEFAULTS, libpq_parameters
+from minibroker_client.exceptions import MiniBrokerClientError
+from minibroker_client.settings.parameters import Parameters
+
+from ....support.installed import require_module
+from ....support.servers.postgresql import PostgresServer, postgres_program
+from ..conformance import RECOVER, declared
+
+URLS = [
+    "postgres://me:p%40ss+w;rd@db.example.com:6543/shop?sslmode=require&channel_binding=require",
+    "postgresql://",
+    "postgresql:///shop?host=/var/run/postgresql&user=me&password=a+b",
+    "postgresql://%2Fvar%2Frun%2Fpostgresql:5433/shop",
+    "postgresql://me@[::1]:5433/sh%C3%B6p",
+    "postgresql://a:1,[::1]:2,c/shop?target_session_attrs=read-write",
+    "postgresql://a,b/shop",
+    "postgresql://h/shop?options=-c%20search_path%3Dapp&application_name=web&keepalives_idle=7",
+    "postgresql://h/shop?ssl=true&connect_timeout=9",
+    "postgresql://?service=shop",
+]
+
+
+def parameters_of(url):
+    found = libpq_parameters(Parameters().with_url(url).address({}))
+    return {name: str(value) for name, value in found.items()}
+
+
+@pytest.mark.parametrize("url", URLS)
+def test_a_url_means_what_it_means_to_libpq(url):
+    expected = require_module("psycopg.conninfo").conninfo_to_dict(url)
+    assert parameters_of(url) == DEFAULTS | {"connect_timeout": "5"} | expected
+    if "connect_timeout" not in url:
+        assert parameters_of(Connection(url).as_uri(include_password=True)) == parameters_of(url)
+
+
+@pytest.mark.parametrize(
+    "scheme",
+    ["POSTGRES", "postgis", "postgresql+psycopg", "postgresql+psycopg2", "postgresql+asyncpg"],
+)
+def test_other_libraries_schemes_are_accepted(scheme):
+    require_module("psycopg")
+    url = f"{scheme}://me@h/shop?ssl=verify-full&prefix=own&lease=5"
+    assert parameters_of(url) == parameters_of("postgresql://me@h/shop?sslmode=verify-full")
+    assert is_backend_url(url)
+
+
+@pytest.mark.parametrize("name", ["password", "sslpassword", "oauth_client_secret"])
+def test_a_secret_parameter_is_masked(name):
+    connection = Connection(f"postgresql://me@h/shop?{name}=s3cret&sslmode=require")
+    assert "s3cret" not in repr(connection)
+    assert "sslmode=require" in repr(connection)
+    assert "s3cret" in connection.as_uri(include_password=True)
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [("sslmod=require", "did you mean 'sslmode'"), ("prefix=a%22b", "name of a PostgreSQL schema")],
+)
+def test_an_invalid_parameter_is_rejected_before_connecting(query, text):
+    require_module("psycopg")
+    with pytest.raises(ValueError, match=text):
+        Connection(f"postgresql://127.0.0.1:1/shop?{query}").connect()
+
+
+def test_a_unix_socket_and_libpqs_environment_work(server, connect, schema, monkeypatch):
+    if server.service:
+        pytest.skip("a real service has no known socket")
+    monkeypatch.setenv("PGPORT", str(server.port))
+    monkeypatch.setenv("PGUSER", "postgres")
+    declared(connect(f"postgresql://{quote(str(server.home), safe='')}?prefix={schema}"), "jobs")
+    connect().default_channel.queue_declare("jobs", passive=True)
+
+
+@pytest.mark.integration
+def test_the_ssl_argument_verifies_the_server(tmp_path):
+    authority, trusted = trustme.CA(), str(tmp_path / "ca.pem")
+    authority.cert_pem.write_to_path(trusted)
+    with PostgresServer(tmp_path) as server:
+        pem = authority.issue_cert("localhost").private_key_and_cert_chain_pem.bytes().decode()
+        file = server.write("server.pem", pem)
+        server.settings |= {"ssl": "on", "ssl_cert_file": file, "ssl_key_file": file}
+        server.stop()
+        server.start()
+
+        def connect(host, tls):
+            url = f"postgresql://postgres@{host}:{server.port}/postgres?hostaddr=127.0.0.1"
+            with Connection(url, ssl=tls, transport_options={"max_retries": 0}) as connection:
+                connection.SimpleQueue("jobs").put(bytes(3_000_000))
+                return len(connection.SimpleQueue("jobs").get(timeout=30).body)
+
+        assert connect("localhost", {"ca_certs": trusted}) == 3_000_000
+        assert connect("127.0.0.1", {"ca_certs": trusted, "check_hostname": False})
+        assert connect("127.0.0.1", {"cert_reqs": ssl.CERT_NONE})
+        for host, tls in ("localhost", True), ("127.0.0.1", {"ca_certs": trusted}):
+            with pytest.raises(MiniBrokerClientError, match="certificate"):
+                connect(host, tls)
+
+
+class Standby(PostgresServer):
+    def __init__(self, directory, primary):
+        super().__init__(directory)
+        self._primary, self.ready = primary, "ready to accept read-only connections"
+
+    def _initialize(self):
+        options = "--write-recovery-conf", "--checkpoint=fast", "--no-sync"
+        source = "--dbname", self._primary.url, "--pgdata", self.home / "data"
+        command = self._unprivileged(postgres_program("pg_basebackup"), *options, *source)
+        subprocess.run(command, check=True, capture_output=True, cwd=self.home)
+
+
+@pytest.mark.full
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "template",
+    ["postgresql://postgres@{},{}/postgres?target_session_attrs=read-write",
+     "postgresql://postgres@{}/postgres;postgresql://postgres@{}/postgres"],
+)  # fmt: skip
+def test_a_client_skips_a_standby_and_follows_its_promotion(template, tmp_path, stack):
+    primary = stack.enter_context(PostgresServer(tmp_path, synchronous_standby_names="*"))
+    standby = stack.enter_context(Standby(tmp_path, primary))
+    url = template.format(*(f"{each.host}:{each.port}" for each in (standby, primary)))
+    options = RECOVER | {"confirm_publish": True}
+    jobs = stack.enter_context(Connection(url, transport_options=options)).SimpleQueue("jobs")
+    jobs.put("before")
+    primary.close()
+    with standby.connect() as operator:
+        operator.execute("SELECT pg_promote()")
+    jobs.put("after", retry=True)
+    assert [jobs.get(timeout=30).payload for _ in range(2)] == ["before", "after"]

@@ -1,0 +1,114 @@
+"""The work that the server does, counted in statements and pages instead of time."""
+
+import json
+import time
+
+import pytest
+
+from minibroker_client import RpcClient, Worker
+from minibroker_client.backends.postgresql import PostgresDriver
+from minibroker_client.backends.postgresql.database import Database
+
+from ....support.servers.postgresql import PostgresServer
+from ....support.waiting import wait_until
+from ..drivers import driver_factory, lease, outgoing, put
+from ..namespaces import address_of
+
+pytestmark = pytest.mark.integration
+JIT_ABOVE_COST = 100_000
+FILL = """
+INSERT INTO {schema}.messages (queue, due, body)
+SELECT 'q', now() + $2::interval, 'job' FROM generate_series(1, $1)"""
+
+
+@pytest.fixture
+def statements(monkeypatch):
+    """Return the list of all statements that drivers run, each with its parameters."""
+    recorded, run = [], Database.run
+    monkeypatch.setattr(Database, "run", lambda *call: recorded.append(call[1:]) or run(*call))
+    return recorded
+
+
+def explain(driver, statement, *parameters):
+    """Return a statement's estimated cost and the pages that it reads, and undo it."""
+    driver.database.run_script("BEGIN")
+    [[plan]] = driver.database.run(
+        f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", *parameters
+    )
+    driver.database.run_script("ROLLBACK")
+    plan = json.loads(plan)[0]["Plan"]
+    return plan["Total Cost"], plan["Shared Hit Blocks"] + plan["Shared Read Blocks"]
+
+
+@pytest.mark.parametrize("size", [20_000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("statistics", ["none", "when empty", "current"])
+def test_a_backlog_adds_no_work_whatever_the_statistics(
+    driver, statements, monkeypatch, size, statistics
+):
+    monkeypatch.setattr("minibroker_client.backends.postgresql.database.REPLY_TIMEOUT", 100)
+    driver._run("ALTER TABLE {schema}.messages SET (autovacuum_enabled = off)")
+    if statistics == "when empty":
+        driver._run("VACUUM ANALYZE {schema}.messages")
+    for delay in ("1 day", None):
+        driver._run(FILL, size, delay)
+    if statistics == "current":
+        driver._run("ANALYZE {schema}.messages")
+    statements.clear()
+    put(driver, b"job")
+    leased = driver.lease([("q", 1), *((f"idle{number}", 1) for number in range(3))], 0)
+    driver.renew(leased)
+    driver.nack(leased)
+    driver.ack(lease(driver, 3))
+    driver.lease_expired("q", 50, 0)
+    for statement, *parameters in list(statements):
+        cost, pages = explain(driver, statement, *parameters)
+        assert cost < JIT_ABOVE_COST / 2, statement
+        assert pages < 100, statement  # the backlog has over 300
+    driver._run("DROP SCHEMA {schema} CASCADE")
+
+
+def test_neither_send_nor_a_worker_counts_the_backlog_for_each_job(url, statements):
+    done, worker = [], Worker(url)
+    worker.handler("jobs")(done.append)
+    with worker, RpcClient(url) as client:
+        client.send("jobs", "first")
+        statements.clear()
+        for number in range(10):
+            client.send("jobs", number)
+        wait_until(lambda: len(done) == 11)
+        assert not [each for each, *_ in statements if "count(*)" in each]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("notify", [True, False])
+def test_an_idle_worker_makes_at_most_one_query_a_second(url, statements, notify):
+    worker = Worker(url, transport_options={"notify": notify})
+    for queue in "abc":
+        worker.handler(queue, retries=3)(print)
+    with worker:
+        time.sleep(11)  # polling slows down for ten seconds
+        statements.clear()
+        time.sleep(30)
+        assert 0 < len(statements) <= 30
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("backlog", [0, 300_000])
+def test_the_tables_stop_growing_under_steady_traffic(tmp_path, backlog):
+    with (
+        PostgresServer(tmp_path, autovacuum_naptime=1) as server,
+        driver_factory(address_of(server.url, {}), PostgresDriver) as open_driver,
+    ):
+        driver, written, by_vacuums = open_driver(), 0, {}
+        driver._run(FILL, backlog, "1 day")
+        state = """SELECT autovacuum_count, pg_total_relation_size(relid)
+            FROM pg_stat_user_tables WHERE relid = '{schema}.messages'::regclass"""
+        while len(by_vacuums) < 12:
+            driver.put([outgoing(bytes(300))] * 500)
+            driver.ack(lease(driver, 500))
+            written += 500 * 300
+            [(vacuums, size)] = driver._run(state)
+            by_vacuums.setdefault(vacuums, (written, size))
+        (written_then, size_then), *_ = list(by_vacuums.values())[4:]
+        # Without vacuuming, each message would add twice its size.
+        assert size - size_then < (written - written_then) / 2, by_vacuums
