@@ -15,24 +15,30 @@ from concurrent.futures import CancelledError
 from contextlib import closing, suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.real_time import monotonic, new_event_loop
 
+from ..lifecycle import steps
 from ..queue import Queue
 from ..support.loop_thread import LoopEndedError, LoopThread
 from . import signals
 from .common import GRACE, POLL_INTERVAL, logger
 from .execution.threads import DaemonExecutor
 from .options import CallOptions, ConnectionOptions, check_names
+from .outgoing import JobMessage, Outgoing
 from .rpc import client as rpc
 from .rpc.blocking_job_control import BlockingJobControl
 from .rpc.bulk import BulkSend
 from .rpc.calls import closed_error
+from .rpc.transactions import TransactionPublisher
 from .running import WorkerRun
 from .sessions import Url
 from .stop_deadlines import StopWatcher
 from .worker import BaseWorker
+
+if TYPE_CHECKING:
+    from ..backends.postgresql.transactions import Target
 
 T = TypeVar("T")
 
@@ -232,6 +238,7 @@ class RpcClient(BlockingJobControl):
         priority: int = 0,
         message_id: str | None = None,
         compression: str | None = None,
+        transaction: Any = None,
     ) -> str:
         """Send a persistent message to a queue, and return once the broker has confirmed it.
 
@@ -252,6 +259,9 @@ class RpcClient(BlockingJobControl):
             priority: The message priority, from 0 to 255.
             message_id: The message ID. Defaults to a random one.
             compression: The codec for the body, such as `zlib` or `lz4`.
+            transaction: With a `postgresql://` URL, a blocking connection or session to the same
+                database. The message is inserted in its open transaction, and is delivered only
+                if the caller commits. `timeout` does not limit the insert, which is not retried.
 
         Returns:
             The message ID.
@@ -260,6 +270,7 @@ class RpcClient(BlockingJobControl):
             TimeoutError: The timeout expired first. The message may still be delivered.
             MessageNacked: The broker rejected the message, for example because the queue is full.
             ConnectionLost: The client was closed before the confirm arrived.
+            NotSupported: `transaction` is not a connection to the database in the client's URL.
         """
         outgoing = rpc.prepare_send(
             queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
@@ -268,7 +279,9 @@ class RpcClient(BlockingJobControl):
         message = outgoing.encode(body, message_id)
         thread, client = self._started()
         sender, start = client._blocking_sender, monotonic()
-        if sender is None or not sender.try_send(outgoing, message):
+        if transaction is not None:
+            _publisher(thread, client, outgoing, transaction)([message])
+        elif sender is None or not sender.try_send(outgoing, message):
             _call(thread, client._send_for_thread(outgoing, [message], monotonic() - start))
         return message.message_id
 
@@ -284,6 +297,7 @@ class RpcClient(BlockingJobControl):
         priority: int = 0,
         message_id: Callable[[Any], str] | None = None,
         compression: str | None = None,
+        transaction: Any = None,
     ) -> list[str]:
         """Send a persistent message for each body, in order, and return once all are confirmed.
 
@@ -302,6 +316,8 @@ class RpcClient(BlockingJobControl):
             message_id: A function that returns a body's message ID, by which a handler can
                 recognize a repeated job. By default, the IDs are random.
             compression: The codec for the bodies, such as `zlib` or `lz4`.
+            transaction: A PostgreSQL connection or session, as for `send`. Only errors from
+                reading and encoding are then wrapped in `SendManyError`.
 
         Returns:
             The message IDs, in order.
@@ -315,11 +331,12 @@ class RpcClient(BlockingJobControl):
             queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
             compression=compression,
         )  # fmt: skip
-        bulk, rest = BulkSend(outgoing, bodies, message_id), iter(bodies)
-        thread, client = self._started()  # once, so that `close` also ends the call between batches
+        bulk, rest = BulkSend(outgoing, bodies, message_id, transaction is not None), iter(bodies)
+        # Once, so that `close` also ends the call between batches.
+        publish = _publisher(*self._started(), outgoing, transaction)
         with bulk:
             while batch := bulk.read(rest):
-                _call(thread, client._send_for_thread(outgoing, batch))
+                publish(batch)
         return bulk.confirmed
 
     def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
@@ -357,6 +374,21 @@ def _call(thread: LoopThread, operation: Coroutine[Any, Any, T]) -> T:
         return thread.call(operation)
     except LoopEndedError:
         raise closed_error() from None
+
+
+def _publisher(
+    thread: LoopThread, client: rpc.RpcClient, outgoing: Outgoing, transaction: object
+) -> Callable[[list[JobMessage]], None]:
+    """Return a function that sends a batch from the calling thread."""
+    if transaction is None:
+        return lambda batch: _call(thread, client._send_for_thread(outgoing, batch))
+
+    async def declare(outgoing: Outgoing) -> Target:
+        return _call(thread, client._declare_for_thread(outgoing))
+
+    targets = {} if client._blocking_sender is None else client._blocking_sender.targets
+    publisher = TransactionPublisher(transaction, False, outgoing, targets, declare)
+    return lambda batch: steps.run(publisher.publish(batch))
 
 
 class WorkerThread:

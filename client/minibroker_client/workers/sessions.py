@@ -130,6 +130,7 @@ class Sessions:
         self._connect = prepare_connection(url, WORKER, **options)
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
         self.first_url = self._connect._urls[0]
+        self.schemes = [url.transport for url in self._connect._urls]
         self._last_outage = 0.0
         self._current: Session | None = None
         self._lock = asyncio.Lock()

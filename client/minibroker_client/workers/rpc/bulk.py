@@ -24,7 +24,11 @@ class BulkSend:
     """The progress of one `send_many`. Its `with` block converts errors to `SendManyError`."""
 
     def __init__(
-        self, outgoing: Outgoing, bodies: object, id_of: Callable[[Any], str] | None
+        self,
+        outgoing: Outgoing,
+        bodies: object,
+        id_of: Callable[[Any], str] | None,
+        in_transaction: bool = False,
     ) -> None:
         if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping):
             raise TypeError(
@@ -36,6 +40,8 @@ class BulkSend:
         self.confirmed: list[str] = []
         """The IDs of the earlier batches."""
         self._outgoing, self._id_of = outgoing, id_of
+        self._in_transaction = in_transaction
+        """Whether errors from sending pass unchanged. They may have undone the earlier batches."""
         self._jobs: list[JobMessage] = []
         """The current batch, and possibly one more job that did not fit into it."""
         self._size = 0
@@ -101,7 +107,9 @@ class BulkSend:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None and (
-            not isinstance(error, Exception) or raised_by_signal_handler(error)
+            self._in_transaction
+            or not isinstance(error, Exception)
+            or raised_by_signal_handler(error)
         ):
             return
         if errors := [each for each in (self._read_error, error) if isinstance(each, Exception)]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Self, TypeVar, Unpack, overload
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.worker_headers import EXCEPTION_CLASSES, EXCEPTION_MESSAGE, EXCEPTION_TYPE
 
@@ -29,6 +30,10 @@ from .calls import Call, Calls
 from .job_control import JobControl
 from .requests import Requests
 from .sending import BlockingSender, Sender
+from .transactions import TransactionPublisher
+
+if TYPE_CHECKING:
+    from ...backends.postgresql.transactions import Target
 
 T = TypeVar("T")
 
@@ -152,6 +157,7 @@ class RpcClient(JobControl):
         priority: int = 0,
         message_id: str | None = None,
         compression: str | None = None,
+        transaction: Any = None,
     ) -> str:
         """Send a persistent message to a queue, and return once the broker has confirmed it.
 
@@ -173,6 +179,9 @@ class RpcClient(JobControl):
                 supports priorities, such as `Queue(name, max_priority=9)`.
             message_id: The message ID. Defaults to a random one.
             compression: The codec for the body, such as `zlib` or `lz4`.
+            transaction: With a `postgresql://` URL, an asyncio connection or session to the same
+                database. The message is inserted in its open transaction, and is delivered only
+                if the caller commits. `timeout` does not limit the insert, which is not retried.
 
         Returns:
             The message ID.
@@ -181,13 +190,14 @@ class RpcClient(JobControl):
             TimeoutError: The timeout expired first. The message may still be delivered.
             MessageNacked: The broker rejected the message, for example because the queue is full.
             ConnectionLost: The client was closed before the confirm arrived.
+            NotSupported: `transaction` is not a connection to the database in the client's URL.
         """
         outgoing = prepare_send(
             queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
             compression=compression,
         )  # fmt: skip
         message = outgoing.encode(body, message_id)
-        await self._sender().send(outgoing, [message])
+        await self._publisher(outgoing, transaction)([message])
         return message.message_id
 
     async def send_many(  # noqa: PLR0913 -- the options are keyword-only
@@ -202,6 +212,7 @@ class RpcClient(JobControl):
         priority: int = 0,
         message_id: Callable[[Any], str] | None = None,
         compression: str | None = None,
+        transaction: Any = None,
     ) -> list[str]:
         """Send a persistent message for each body, in order, and return once all are confirmed.
 
@@ -220,6 +231,8 @@ class RpcClient(JobControl):
             message_id: A function that returns a body's message ID, by which a handler can
                 recognize a repeated job. By default, the IDs are random.
             compression: The codec for the bodies, such as `zlib` or `lz4`.
+            transaction: A PostgreSQL connection or session, as for `send`. Only errors from
+                reading and encoding are then wrapped in `SendManyError`.
 
         Returns:
             The message IDs, in order.
@@ -233,13 +246,22 @@ class RpcClient(JobControl):
             queue, delay, timeout, headers=headers, serializer=serializer, priority=priority,
             compression=compression,
         )  # fmt: skip
-        bulk = BulkSend(outgoing, bodies, message_id)
+        bulk = BulkSend(outgoing, bodies, message_id, transaction is not None)
         rest = aiter(bodies) if isinstance(bodies, AsyncIterable) else iter(bodies)
-        sender = self._sender()  # once, so that `close` also ends the call between two batches
+        publish = self._publisher(outgoing, transaction)  # once, so that `close` ends the call
         with bulk:
             while batch := await bulk.read_async(rest):
-                await sender.send(outgoing, batch)
+                await publish(batch)
         return bulk.confirmed
+
+    def _publisher(
+        self, outgoing: Outgoing, transaction: object
+    ) -> Callable[[list[JobMessage]], Awaitable[None]]:
+        sender = self._sender()
+        if transaction is None:
+            return partial(sender.send, outgoing)
+        declare = sender.declare_target
+        return TransactionPublisher(transaction, True, outgoing, sender.targets, declare).publish
 
     def _sender(self) -> Sender:
         state = self._state()
@@ -251,9 +273,15 @@ class RpcClient(JobControl):
         self, outgoing: Outgoing, messages: list[JobMessage], spent: float = 0
     ) -> None:
         """Send for a blocking client, which discards this object when it is closed."""
+        await self._sender_for_threads().send(outgoing, messages, spent)
+
+    async def _declare_for_thread(self, outgoing: Outgoing) -> Target:
+        return await self._sender_for_threads().declare_target(outgoing)
+
+    def _sender_for_threads(self) -> BlockingSender:
         if self._blocking_sender is None:
             self._blocking_sender = self._state().sender = BlockingSender(self._sessions())
-        await self._blocking_sender.send(outgoing, messages, spent)
+        return self._blocking_sender
 
     def _job_requests(self) -> Requests:
         state = self._state()

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
+from ...exceptions import NotFound, NotSupported
 from ...queue import Queue
+from ...settings.options import family_of
+from ..dialects.backends import BackendDialect
 from ..dialects.declarations import declare_work_queue
 from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session, Sessions, memory_broker_name
 from .direct import DirectSender, open_direct_sender
 from .requests import Requests
+from .transactions import Targets
+
+if TYPE_CHECKING:
+    from ...backends.postgresql.transactions import Target
 
 
 class Sender(Requests):
@@ -21,6 +30,7 @@ class Sender(Requests):
         super().__init__(sessions)
         self._declared: dict[str, tuple[Session, Queue | None]] = {}
         """The latest declaration of each queue."""
+        self.targets: Targets = {}
         self._last_reached: tuple[Session, str] | None = None
         """The queue that has most recently confirmed a message."""
 
@@ -64,6 +74,28 @@ class Sender(Requests):
         if self._must_declare(outgoing, session):
             await declare()
         await session.dialect.publish_or_declare(queue, publish, declare)
+
+    async def declare_target(self, outgoing: Outgoing) -> Target:
+        """Declare a queue for jobs that are sent in the caller's transaction."""
+        for scheme in self._sessions.schemes:
+            if family_of(scheme) != "postgresql":
+                raise NotSupported(
+                    f"transaction= requires a postgresql:// URL, but the client's is {scheme}://, "
+                    "which cannot take part in a database transaction"
+                )
+
+        async def attempt(session: Session) -> Target:
+            dialect = cast("BackendDialect", session.dialect)
+            if outgoing.definition is None:
+                with suppress(NotFound):
+                    return await dialect.transaction_target(outgoing.queue)
+            await declare_work_queue(session.pool, outgoing.queue, outgoing.definition)
+            return await dialect.transaction_target(outgoing.queue)
+
+        failure = f"no job was sent, because queue {outgoing.queue!r} was not declared"
+        target = await self.perform(attempt, outgoing.timeout, failure)
+        self.targets[outgoing.queue] = outgoing.definition, target
+        return target
 
     def _must_declare(self, outgoing: Outgoing, session: Session) -> bool:
         declared_on, definition = self._declared.get(outgoing.queue, (None, None))

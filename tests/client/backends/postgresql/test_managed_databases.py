@@ -1,0 +1,175 @@
+"""Poolers, restricted roles, notifications and the number of connections."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+
+import pytest
+
+from minibroker_client import RpcClient, Worker
+from minibroker_client.backends.postgresql import listener, readiness
+from minibroker_client.exceptions import MiniBrokerClientError
+
+from ....support.installed import require_module
+from ....support.servers.postgresql import PgBouncer
+from ....support.waiting import TIMEOUT, wait_until
+from ..drivers import bodies, lease, outgoing, put
+from .admin import run
+from .conftest import MANUAL
+
+
+def start_worker(stack, url, **options):
+    """Start a worker that answers calls, and return the queue of the bodies that it receives."""
+    received, worker = SimpleQueue(), Worker(url, concurrency=4, transport_options=options)
+
+    @worker.handler("jobs")
+    def handle(body):
+        received.put(body)
+        return body
+
+    stack.enter_context(worker)
+    return received
+
+
+@pytest.mark.integration
+def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, stack, tmp_path):
+    if server.service:
+        pytest.skip("PgBouncer has no credentials for a real service")
+    pooler = stack.enter_context(
+        PgBouncer(tmp_path, server, default_pool_size=2, server_round_robin=1)
+    )
+    url = f"{pooler.url}?prefix={schema}"
+    received, client = start_worker(stack, url), stack.enter_context(RpcClient(url))
+    sessions = [stack.enter_context(require_module("psycopg").connect(pooler.url)) for _ in "ab"]
+    client.send("jobs", "first", transaction=sessions[0])
+    # The transactions now hold the whole pool, so a send must not need the client's connection.
+    for number in range(10):
+        client.send("jobs", number, transaction=sessions[number % 2], timeout=1)
+    for each in sessions:
+        leftovers = "SELECT pg_listening_channels() UNION SELECT name FROM pg_prepared_statements"
+        assert each.execute(leftovers).fetchall() == []
+        each.commit()
+    assert {received.get(timeout=TIMEOUT) for _ in range(11)} == {"first", *range(10)}
+    assert [client.call("jobs", number) for number in range(10)] == list(range(10))
+
+
+def describe_tables(address):
+    """Return the columns, indexes and settings of an address's tables."""
+    found = run(
+        address,
+        """SELECT relname, reloptions, pg_get_indexdef(oid), array(
+            SELECT (column_name, data_type, column_default, is_nullable, collation_name)::text
+            FROM information_schema.columns WHERE (table_schema, table_name) = (%s, relname)
+            ORDER BY ordinal_position)
+        FROM pg_class WHERE relnamespace = '{schema}'::regnamespace ORDER BY 1""",
+        address.options["prefix"],
+    )
+    return repr(found)
+
+
+def test_a_role_without_ddl_rights_works_with_the_manuals_sql(
+    server, schema, address, open_driver, connect, stack
+):
+    open_driver()
+    expected = describe_tables(address)
+    run(address, f"DROP SCHEMA {schema} CASCADE; CREATE ROLE {schema} LOGIN PASSWORD 'secret'")
+    plain_url = re.sub("//.*@", f"//{schema}:secret@", server.url)
+    url = f"{plain_url}?prefix={schema}"
+    for create, cause in (False, "create=False"), (True, "permission denied"):
+        with pytest.raises(MiniBrokerClientError, match=f"{cause}.*postgresql.md"):
+            connect(url, create=create)
+    [script] = re.findall(r"^```sql\n(.*?)^```$", MANUAL, re.DOTALL | re.MULTILINE)
+    run(address, re.sub("minibroker|application", schema, script))
+    assert describe_tables(address) == expected
+    received = start_worker(stack, url, create=False)
+    with RpcClient(f"{url}&create=false") as client:
+        with require_module("psycopg").connect(plain_url) as connection:
+            client.send("jobs", "sent", transaction=connection)
+        assert received.get(timeout=TIMEOUT) == "sent"
+        assert client.call("jobs", "called") == "called"
+
+
+def test_no_client_waits_for_an_open_transaction(server, url, connect, stack):
+    with RpcClient(url) as client, server.connect(autocommit=False) as connection:
+        client.send("jobs", "uncommitted", transaction=connection)
+        impatient = f"{url}&options=-c%20lock_timeout%3D1s"
+        received = start_worker(stack, impatient)
+        connect(impatient).SimpleQueue("jobs").put("other")
+        connect(impatient).SimpleQueue("jobs2").queue.delete()
+        assert received.get(timeout=TIMEOUT) == "other"
+    assert received.get(timeout=TIMEOUT) == "uncommitted"
+
+
+@pytest.mark.parametrize(("notify", "per_consumer"), [(None, 2), (False, 1)])
+def test_the_number_of_connections_is_as_documented(
+    url, schema, address, stack, notify, per_consumer
+):
+    def count():
+        named = "SELECT count(*) FROM pg_stat_activity WHERE application_name = %s"
+        return run(address, named, schema)[0][0]
+
+    url += f"&application_name={schema}"
+    client = stack.enter_context(RpcClient(url, transport_options={"notify": notify}))
+    client.send_many("jobs", range(20))
+    assert count() == 1
+    start_worker(stack, url, notify=notify)
+    client.call("jobs", 1)
+    wait_until(lambda: count() == 1 + 2 * per_consumer, count)
+    stack.close()
+    wait_until(lambda: count() == 0)
+
+
+@pytest.fixture
+def without_polling(monkeypatch):
+    monkeypatch.setattr(readiness, "MAX_POLL_INTERVAL", 10 * TIMEOUT)
+
+
+def start_listening(driver):
+    driver.lease([("q", 1)], 0.001)
+    wait_until(lambda: driver._readiness.is_listening)
+    assert driver.lease([("q", 1)], 0.001) == []
+
+
+@pytest.mark.parametrize("event", ["put", "delayed put", "requeue", "expired lease", "transaction"])
+def test_a_waiting_consumer_wakes_without_polling(without_polling, open_driver, server, url, event):
+    waiting, other = open_driver(), open_driver(lease=0.2 if event == "expired lease" else 60)
+    if event in {"requeue", "expired lease"}:
+        put(other, b"job")
+        held = lease(other)
+    if event != "expired lease":
+        start_listening(waiting)
+    with ThreadPoolExecutor(1) as pool:
+        leased = pool.submit(waiting.lease, [("q", 1)], TIMEOUT)
+        if event == "requeue":
+            other.nack(held)
+        elif event == "transaction":
+            with RpcClient(url) as client, server.connect(autocommit=False) as connection:
+                client.send("q", b"job", transaction=connection)
+        elif event != "expired lease":
+            other.put([outgoing(b"job", delay=100 if event == "delayed put" else 0)])
+        assert bodies(leased.result(TIMEOUT / 2)) == [b"job"]
+
+
+def test_a_consumer_polls_while_its_listener_is_gone_and_listens_again(
+    without_polling, pair, address, schema, monkeypatch
+):
+    waiting, other = pair
+    changes, on_listening = SimpleQueue(), waiting._readiness.on_listening
+    start_listening(waiting)
+    monkeypatch.setattr(listener, "RETRY_INTERVAL", 0)
+    monkeypatch.setattr(
+        waiting._readiness, "on_listening", lambda now: (on_listening(now), changes.put(now))
+    )
+    terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = %s"
+    run(address, terminate, f'LISTEN "{schema}"')
+    put(other, b"job")
+    assert bodies(waiting.lease([("q", 1)], TIMEOUT)) == [b"job"]
+    assert [changes.get(timeout=TIMEOUT) for _ in range(2)] == [False, True]
+
+
+def test_a_job_without_a_notification_is_found_by_polling(open_driver, monkeypatch):
+    monkeypatch.setattr(readiness, "MAX_POLL_INTERVAL", 0.05)
+    waiting = open_driver()
+    start_listening(waiting)
+    put(open_driver(notify=False), b"job")
+    assert bodies(waiting.lease([("q", 1)], TIMEOUT)) == [b"job"]
