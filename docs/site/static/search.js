@@ -25,6 +25,7 @@ const SYNONYMS = {
   dlx: "dead letter exchange",
   max: "maximum",
   mongo: "mongodb",
+  postgres: "postgresql",
   ssl: "tls",
   vhost: "virtual host",
 };
