@@ -12,6 +12,12 @@ _URL_PASSWORD = r"""(?x)(://[^:/@\s\[]*:)
 _SECRET_FIELD = r"""(?xi)((?:\{|,[ ])'[\w-]{0,30}(?:pass|secret|token)[\w-]{0,30}':[ ])
         (?:'(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^,}]+)"""
 """Matches an entry such as `'password': 'secret'` in the `repr` of a dictionary."""
+_LIBPQ_SECRET = r"""((?:^|[?&])(?:(?:ssl)?password|oauth_client_secret|scram_\w+_key)=)[^&\s]+"""
+
+
+def mask_libpq_secrets(text: str, mask: str = "**") -> str:
+    """Mask the secrets that a PostgreSQL URL can have in its query string."""
+    return re.sub(_LIBPQ_SECRET, lambda found: found[1] + mask, text)
 
 
 def printable(text: str) -> str:
@@ -36,4 +42,4 @@ def safe_message(message: object) -> str:
 
 
 def _masked(text: str) -> str:
-    return re.sub(_SECRET_FIELD, r"\1**", re.sub(_URL_PASSWORD, r"\1**", text))
+    return re.sub(_SECRET_FIELD, r"\1**", re.sub(_URL_PASSWORD, r"\1**", mask_libpq_secrets(text)))

@@ -35,6 +35,7 @@ HOSTLESS_SCHEMES = frozenset({"memory"})
 """Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
 _DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "postg", "sqs")
 """The beginnings of the schemes. PostgreSQL has `postgres`, `postgresql` and `postgis`."""
+_LIBPQ_SCHEMES = frozenset({"postgres", "postgresql"})
 
 
 @dataclass(slots=True)
@@ -82,6 +83,8 @@ def split_urls(text: str) -> list[str]:
     found: list[str] = []
     for piece in map(from_kombu_url, _pieces(text)):
         at = len(piece) if piece.lstrip()[:5].lower() == "file:" else piece.rfind("@") + 1
+        if piece.lstrip().lower().startswith("postg") and "?" in piece:
+            at = len(piece)  # libpq's parameters may contain `;`
         first, *others = piece[at:].split(";")
         found += [piece[:at] + first, *others]
     return [each for each in found if each.strip(" ;")] or [text]
@@ -136,6 +139,8 @@ def _split_authority(scheme: str, rest: str) -> tuple[str, str]:
     if _UNAMBIGUOUS_HOST.fullmatch(authority) or (has_own_query(scheme) and _PARAMETER.match(path)):
         return authority, path
     last = rest.rindex("@")
+    if scheme.startswith("postg") and "/" not in rest[:last]:  # libpq allows `?` and `#`
+        return _split_at(r"[/?#]", rest, last)
     if scheme in BASE64_PASSWORD_SCHEMES:
         return _split_at(r"[/?#]", rest, last)
     unescaped = [each for each in ESCAPES if each in rest[:last]]
@@ -183,8 +188,8 @@ def _split_query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
             f"this {scheme}:// URL has no name=value after its '?': in a virtual host, write "
             "%3F for '?'"
         )
-    if scheme.startswith("postg"):  # libpq does not decode `+` as a space
-        query = re.sub(r"(?<=password=)[^&]*", lambda found: found[0].replace("+", "%2B"), query)
+    if scheme in _LIBPQ_SCHEMES:  # libpq does not decode `+`, which would be invalid in `-c+name`
+        query = re.sub(r"(?<!-c)\+(?!-c)", "%2B", query)
     return plain, parse_qsl(query)
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, cast
 from urllib.parse import parse_qsl, quote, urlencode
 
 from minibroker.common.advice import did_you_mean
+from minibroker.common.safe_text import mask_libpq_secrets
 from minibroker.common.text_values import BOOLEANS
 from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
 
@@ -83,10 +83,6 @@ _HOST_TRANSPORTS = frozenset({
     "sentinel", "valkeys", "postgres", "postgresql",
 })  # fmt: skip
 """The transports that connect to a host and port."""
-_LIBPQ_SECRET = re.compile(
-    r"(?:(?<=sslpassword=)|(?<=oauth_client_secret=)|(?<=scram_(?:client|server)_key=))[^&]+"
-)
-"""Matches the values of libpq's secret URL parameters, other than `password`."""
 
 
 @dataclass(slots=True)
@@ -103,7 +99,7 @@ class Parameters:
     connect_timeout: float | None = 5
     heartbeat: float | None = None
     broker: EmbeddedBroker | None = None
-    query: str = ""
+    query: str = field(default="", repr=False)
     """The transport-specific part of the URL's query string, still percent-encoded."""
     warnings: tuple[str, ...] = field(default=(), repr=False, compare=False)
     """The warnings about discarded values. They are issued once, not at each failover."""
@@ -220,7 +216,7 @@ class Parameters:
         user = self.userid or ""
         password = (self._secret() if include_password else mask) if self.password else ""
         host = self.hostname or ""
-        query = self.query if include_password else _LIBPQ_SECRET.sub(mask, self.query)
+        query = self.query if include_password else mask_libpq_secrets(self.query, mask)
         if host.startswith("/") and family_of(self.transport) != "postgresql":
             login = f"{quote(user, safe='')}{password and f':{password}'}"
             vhost = "" if self.virtual_host == "/" else f"virtual_host={quote(self.virtual_host)}"

@@ -224,7 +224,7 @@ class Address:
     connect_timeout: float | None = 5
     heartbeat: float | None = None
     """The heartbeat interval in seconds. 0 disables heartbeats; `None` uses the broker's value."""
-    query: str = ""
+    query: str = field(default="", repr=False)
     """The part of the URL's query string that is meant for the transport, still URL-encoded."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The `transport_options` of the client's connection."""

@@ -1,7 +1,8 @@
 """Converts an address to libpq's connection parameters.
 
-A part that the URL omits is not passed, so that libpq's environment variables, service file and
-password file apply. Source: PostgreSQL manual, "Connection Strings" and "SSL Support".
+An omitted host, port, user, password or database is not passed, so that libpq's environment
+variables, service file and password file apply.
+Source: PostgreSQL manual, "Connection Strings" and "SSL Support".
 """
 
 from __future__ import annotations

@@ -8,10 +8,10 @@ import pytest
 import trustme
 
 from minibroker.admin.api import is_backend_url
+from minibroker.common.safe_text import safe_message
 from minibroker_client import Connection
 from minibroker_client.backends.postgresql.parameters import DEFAULTS, libpq_parameters
 from minibroker_client.exceptions import MiniBrokerClientError
-from minibroker_client.settings.parameters import Parameters
 
 from ....support.installed import require_module
 from ....support.servers.postgresql import PostgresServer, postgres_program
@@ -28,11 +28,13 @@ URLS = [
     "postgresql://h/shop?options=-c%20search_path%3Dapp&application_name=web&keepalives_idle=7",
     "postgresql://h/shop?ssl=true&connect_timeout=9",
     "postgresql://?service=shop",
+    "postgresql://me:p#a?ss@h/shop?sslmode=require",
+    "postgresql://h/shop?user=a+b@example.com&password=s3;cret&sslrootcert=/c++/ca.pem",
 ]
 
 
 def parameters_of(url):
-    found = libpq_parameters(Parameters().with_url(url).address({}))
+    found = libpq_parameters(Connection(url).parameters.address({}))
     return {name: str(value) for name, value in found.items()}
 
 
@@ -55,12 +57,18 @@ def test_other_libraries_schemes_are_accepted(scheme):
     assert is_backend_url(url)
 
 
+def test_options_may_have_a_plus_for_a_space():
+    require_module("psycopg")
+    assert parameters_of("postgres://h?options=-c+a%3D1+-c+b%3D2")["options"] == "-c a=1 -c b=2"
+
+
 @pytest.mark.parametrize("name", ["password", "sslpassword", "oauth_client_secret"])
 def test_a_secret_parameter_is_masked(name):
     connection = Connection(f"postgresql://me@h/shop?{name}=s3cret&sslmode=require")
-    assert "s3cret" not in repr(connection)
+    url = connection.as_uri(include_password=True)
+    assert "s3cret" not in f"{connection} {connection.parameters} {safe_message(url)}"
     assert "sslmode=require" in repr(connection)
-    assert "s3cret" in connection.as_uri(include_password=True)
+    assert "s3cret" in url
 
 
 @pytest.mark.parametrize(
