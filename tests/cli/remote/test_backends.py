@@ -16,6 +16,7 @@ from minibroker.management import serve
 from minibroker_client import Connection, Exchange, Producer, Queue, Worker
 from minibroker_client.backends.core import scan
 from minibroker_client.backends.core.driver import DriverError, Put, Refused
+from minibroker_client.backends.postgresql import PostgresDriver
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.sqs import SQSDriver
 
@@ -94,17 +95,18 @@ def small_batches(monkeypatch):
 
 
 @pytest.fixture
-def before_put(monkeypatch):
-    """Return a function that runs an action before, or instead of, the next write to Redis."""
-    put = RedisDriver.put
+def before_put(kind, monkeypatch):
+    """Return a function that runs an action before, or instead of, the driver's next write."""
+    driver_class = PostgresDriver if kind == "postgresql" else RedisDriver
+    put = driver_class.put
 
     def install(action):
         def once(driver, batch):
-            monkeypatch.setattr(RedisDriver, "put", put)
+            monkeypatch.setattr(driver_class, "put", put)
             answer = action()
             return answer if isinstance(answer, Put) else put(driver, batch)
 
-        monkeypatch.setattr(RedisDriver, "put", once)
+        monkeypatch.setattr(driver_class, "put", once)
 
     return install
 
@@ -285,7 +287,7 @@ def test_a_message_that_the_backend_rejects_stays(cli, app, before_put):
     assert app.bodies("jobs") == "a"
 
 
-@on("redis")
+@on("redis", "postgresql")
 def test_messages_stay_if_the_target_is_deleted_during_the_move(cli, app, before_put):
     app.publish("jobs", "ab")
     before_put(lambda: app.channel.queue_delete("other"))

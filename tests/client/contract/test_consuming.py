@@ -6,7 +6,7 @@ import pytest
 
 from .clients import acking
 
-pytestmark = pytest.mark.also_on("redis", "nats")
+pytestmark = pytest.mark.also_on("redis", "postgresql", "nats")
 
 
 @pytest.mark.sample(2)

@@ -15,7 +15,7 @@ from minibroker_client.exceptions import (
     NotSupported,
 )
 
-pytestmark = pytest.mark.also_on("redis", "nats")
+pytestmark = pytest.mark.also_on("redis", "postgresql", "nats")
 FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
 
 

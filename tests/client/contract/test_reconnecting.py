@@ -43,7 +43,7 @@ def test_without_recover_a_loss_is_raised_by_waiting_and_later_calls(client, end
         channel.publish("", "q", b"x")
 
 
-@pytest.mark.also_on("redis", "mongodb", "nats")
+@pytest.mark.also_on("redis", "postgresql", "mongodb", "nats")
 def test_declarations_and_consumers_are_restored_after_each_loss(endpoint, recovering, channel):
     got = []
     channel.declare_exchange("e", "topic")

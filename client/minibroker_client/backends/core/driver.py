@@ -540,6 +540,15 @@ class SupportsEmptyCheck(Protocol):
 
 
 @runtime_checkable
+class SupportsCountLimit(Protocol):
+    """Optional interface for drivers whose `size` takes time in proportion to the result."""
+
+    def limit_counts(self, limit: int) -> None:
+        """Let `size` stop counting at `limit` from now on."""
+        ...
+
+
+@runtime_checkable
 class SupportsForget(Protocol):
     """Optional interface for drivers that keep per-queue state."""
 

@@ -85,7 +85,7 @@ class Database:
         """Held during a statement."""
         self._is_closed = False
         self._results: list[Any] = []
-        """The results of the latest statement."""
+        """The results of the current statement."""
         try:
             self._connection = psycopg.connect(**libpq_parameters(address), autocommit=True)
         except psycopg.ProgrammingError as error:
@@ -119,7 +119,8 @@ class Database:
         ]
         is_binary = [isinstance(each, bytes) for each in parameters]
         timeout = REPLY_TIMEOUT + sum(map(len, filter(None, values))) / SLOWEST_WRITE_RATE
-        send, arguments = self._pgconn.send_query_params, [statement.encode(), values, None]
+        send = self._pgconn.send_query_params
+        arguments: list[Any] = [statement.encode(), values, None]
         if statement == self._preparable:
             send, arguments = self._pgconn.send_query_prepared, [self._prepare(), values]
         arguments += [is_binary, self._pq.Format.BINARY]
@@ -149,14 +150,17 @@ class Database:
         with self.lock:
             if self._is_closed:
                 raise DriverError("PostgreSQL: the connection is closed")
+            interrupted = self._results  # a signal handler may run a statement during another
             try:
-                self._receive(timeout)  # a signal may have interrupted the previous statement
+                self._receive(timeout)  # or it may have raised an exception
                 self._results = results
                 send(*arguments)
                 self._receive(timeout)
             except self._error as error:
                 self._raise_if_failed(results)  # the server's reason for disconnecting
                 raise DriverError(_describe(error)) from error
+            finally:
+                self._results = interrupted
             # The commit follows the rows, and only the end of the reply shows that it succeeded.
             self._raise_if_failed(results)
             if self._pgconn.status != self._pq.ConnStatus.OK:

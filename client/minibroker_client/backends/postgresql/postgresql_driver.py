@@ -54,6 +54,7 @@ class PostgresDriver:
         """The queues that this driver has published to, possibly just after their deletion."""
         self._last_leases: list[tuple[str, int]] = []
         """The escaped queue name and the random number of each statement of the last `lease`."""
+        self._count_limit: int | None = None
         self._close_listener: Callable[[], object] | None = None
         self.database = Database(address)
         self.topology = PostgresTopology(self.database, self.schema)
@@ -103,7 +104,13 @@ class PostgresDriver:
 
     def size(self, queue: str) -> int:
         """Return the number of ready messages."""
-        return int(self._run(statements.COUNT, escape(queue))[0][0])
+        if self._count_limit is None:
+            return int(self._run(statements.COUNT, escape(queue))[0][0])
+        return int(self._run(statements.LIMITED_COUNT, escape(queue), self._count_limit)[0][0])
+
+    def limit_counts(self, limit: int) -> None:
+        """Let `size` stop counting at `limit` from now on."""
+        self._count_limit = limit
 
     def purge(self, queue: str) -> int:
         """Delete the ready messages and return their number."""
@@ -149,9 +156,9 @@ class PostgresDriver:
     ) -> list[Leased]:
         readiness, end = self._readiness, time.monotonic() + wait
         names = [escape(queue) for queue, _ in wanted]
-        readiness.watch(names)
         self._last_leases = []
         while True:
+            readiness.watch(names)  # another thread may have deleted one of them
             is_poll_due = time.monotonic() >= readiness.next_poll(names)
             if is_poll_due:
                 self._poll(names)
@@ -167,9 +174,13 @@ class PostgresDriver:
 
     def _poll(self, names: Sequence[str]) -> None:
         self._readiness.start_poll(names)
-        share = statements.BATCH_SIZE // len(names) + 1
-        for name, is_ready, due_in in self.topology.run(statements.POLL, array(names), share):
-            self._readiness.record_poll(name, is_ready, None if due_in is None else due_in / 1000)
+        share = max(statements.RELEASE_SIZE // len(names), statements.MIN_RELEASE_SIZE)
+        with self.database.lock:  # waiting for another thread is not a cost of the poll
+            begun = time.monotonic()
+            rows = self.topology.run(statements.POLL, array(names), share)
+        duration = time.monotonic() - begun
+        for name, is_ready, due_in in rows:
+            self._readiness.record_poll(name, is_ready, due_in and due_in / 1000, duration)
 
     def _lease_ready(self, wanted: Sequence[tuple[str, int]], only_first: bool) -> list[Leased]:
         leased: list[Leased] = []
@@ -183,7 +194,7 @@ class PostgresDriver:
                 leased += found
                 self._readiness.mark_ready(name)
             else:
-                self._readiness.expect_messages()
+                self._readiness.on_drained(name)
         return leased
 
     def _take(self, statement: str, queue: str, limit: int, *more: Parameter) -> list[Leased]:
@@ -229,7 +240,9 @@ class PostgresDriver:
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Requeue the messages whose tokens still match, after `delay` milliseconds."""
-        self._settle(statements.NACK, leases, delay or None, self.channel)
+        self._settle(
+            statements.NACK, leases, min(delay, statements.MAX_DELAY) or None, self.channel
+        )
         for queue in {each.queue for each in leases}:
             self._readiness.mark_ready(escape(queue))
 

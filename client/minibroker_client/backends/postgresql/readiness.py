@@ -24,13 +24,18 @@ time since the last message. The maximum leaves room for registry renewals in on
 """
 BUSY_POLL_INTERVAL = 0.05
 """Seconds between the polls of a queue that has had ready messages since its last poll."""
+POLLING_SHARE = 0.1
+"""The largest part of its time that a consumer with a backlog spends on polls."""
 
 
 @dataclass(slots=True)
 class _Queue:
     is_ready: bool = False
-    polled_at: float = float("-inf")
+    busy_poll: float = 0.0
+    """The time of the next poll if the queue is marked as ready."""
     next_poll: float = 0.0
+    has_due: bool = False
+    """Whether the last poll may have left due messages behind."""
 
 
 class Readiness:
@@ -59,7 +64,7 @@ class Readiness:
         """Note that a queue may have a new message, which may also be a delayed one."""
         if (queue := self._queues.get(name)) is not None:
             queue.is_ready = True
-            queue.next_poll = min(queue.next_poll, queue.polled_at + BUSY_POLL_INTERVAL)
+            queue.next_poll = min(queue.next_poll, queue.busy_poll)
             self._wake()
 
     def claim(self, name: str) -> bool:
@@ -75,6 +80,12 @@ class Readiness:
         self._active_at = time.monotonic()
         if not self.is_listening:
             self._poll_by(self._active_at + MIN_POLL_INTERVAL)
+
+    def on_drained(self, name: str) -> None:
+        """Note that a lease has found a queue empty."""
+        self.expect_messages()
+        if (queue := self._queues.get(name)) is not None and queue.has_due:
+            queue.next_poll = 0.0
 
     def on_listening(self, is_listening: bool) -> None:
         """Poll at once, because notifications before this moment may have been missed."""
@@ -97,17 +108,18 @@ class Readiness:
         interval = MAX_POLL_INTERVAL if self.is_listening else (now - self._active_at) / 8
         next_poll = now + min(max(interval, MIN_POLL_INTERVAL), MAX_POLL_INTERVAL)
         for queue in filter(None, map(self._queues.get, names)):
-            queue.polled_at, queue.next_poll = now, next_poll
+            queue.busy_poll, queue.next_poll = now + BUSY_POLL_INTERVAL, next_poll
 
-    def record_poll(self, name: str, is_ready: bool, due_in: float | None) -> None:
-        """Record a poll's result. `due_in` is the seconds until the next message is due."""
+    def record_poll(self, name: str, is_ready: bool, due_in: float | None, duration: float) -> None:
+        """Record a poll's result, with the seconds until a message is due, and those it took."""
         queue = self._queues.get(name) or _Queue()
+        now, queue.has_due = time.monotonic(), due_in is not None and due_in <= 0
         if is_ready:
-            queue.is_ready, queue.next_poll = True, queue.polled_at + BUSY_POLL_INTERVAL
-        if due_in is not None:
-            queue.next_poll = min(
-                queue.next_poll, time.monotonic() + max(due_in, MIN_POLL_INTERVAL)
-            )
+            interval = min(max(duration / POLLING_SHARE, BUSY_POLL_INTERVAL), MAX_POLL_INTERVAL)
+            queue.is_ready = True
+            queue.next_poll = queue.busy_poll = now + interval
+        if due_in is not None and not (is_ready and queue.has_due):
+            queue.next_poll = min(queue.next_poll, now + max(due_in, MIN_POLL_INTERVAL))
 
     def wait(self, names: Sequence[str], end: float) -> bool:
         """Wait for a ready mark or the next poll. Returns `False` if the caller should stop."""

@@ -17,6 +17,8 @@ from .topology_table import STATE, VERSION
 
 BATCH_SIZE = 2000
 """Rows to change per statement. A whole backlog could exceed the role's `statement_timeout`."""
+RELEASE_SIZE, MIN_RELEASE_SIZE = 500, 20
+"""The due rows that one poll makes ready, in total and at least for each queue."""
 MAX_DELAY = 10**14
 """Milliseconds. A timestamp cannot be arbitrarily far in the future."""
 MILLISECOND = "interval '1 millisecond'"
@@ -75,7 +77,7 @@ SELECT {VERSION}, name,
         FROM {{schema}}.messages WHERE queue = name AND due IS NOT NULL ORDER BY due LIMIT 1)
 FROM {STATE}, queues"""
 """Makes up to `$2` due rows of each queue ready. Returns whether it has ready rows, and the
-milliseconds until more are due. That includes the rows just made ready, so another poll follows.
+milliseconds until more are due. They are negative if it has found due rows: more may be left.
 """
 
 
@@ -111,6 +113,10 @@ WHERE queue = $1 AND due <= statement_timestamp() + $2 * {MILLISECOND} AND token
 COUNT = f"""
 SELECT (SELECT count(*) FROM {{schema}}.messages WHERE {_IS_READY})
     + (SELECT count(*) FROM {{schema}}.messages WHERE queue = $1 AND {IS_DUE})"""
+LIMITED_COUNT = f"""
+SELECT least($2::integer, count(*)) FROM (
+    ({_first("id", _IS_READY, READY_ORDER, "$2")})
+    UNION ALL ({_first("id", f"queue = $1 AND {IS_DUE}", "due", "$2")})) AS found"""
 
 
 def _delete(condition: str, order: str) -> str:

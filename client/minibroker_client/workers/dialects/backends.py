@@ -18,9 +18,12 @@ from .declarations import ensure_queue
 from .rabbitmq import Dialect, Step
 
 if TYPE_CHECKING:
+    from ...aio.shells.base import Shell
     from ...aio.shells.threaded import ThreadedShell
     from ...backends.postgresql.transactions import Target
+    from ...settings.parameters import Parameters
     from ...transport.base import Declared
+    from ..channel_pool import ChannelPool
     from ..outgoing import JobMessage, Outgoing
 
 NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats", "postgresql"})
@@ -39,6 +42,13 @@ class BackendDialect(Dialect):
     publish_timeout = None
     has_leases = True
     _missing_queue_errors = MessageReturned, NotFound, MessageNacked
+
+    def __init__(self, pool: ChannelPool, shell: Shell[Any], url: Parameters) -> None:
+        from ...backends.core.driver import SupportsCountLimit  # noqa: PLC0415 -- loads the backends
+
+        super().__init__(pool, shell, url)
+        if isinstance(driver := self._backend._inner.remote.driver, SupportsCountLimit):
+            driver.limit_counts(1)  # workers and senders only check whether a queue is empty
 
     @property
     def shares_prefetch(self) -> bool:

@@ -61,7 +61,7 @@ class TransactionPublisher:
         definition, target = self._targets.get(outgoing.queue, (None, None))
         if not (
             target is not None
-            and definition is outgoing.definition
+            and _is_covered(outgoing.definition, definition)
             and await target.is_reached_by(connection)
             and await target.insert(connection, rows, if_unchanged=True)
         ):
@@ -83,3 +83,10 @@ class TransactionPublisher:
         if DELAY_HEADER in headers:
             properties, delay = pop_delay(properties)
         return Message(self.exchange, self.routing_key, properties, job.body), delay
+
+
+def _is_covered(wanted: Queue | None, declared: Queue | None) -> bool:
+    if wanted is None or wanted is declared:
+        return True
+    # `Queue.__eq__` ignores attributes such as `max_priority`, as in Kombu.
+    return declared is not None and wanted.as_dict(True) == declared.as_dict(True)

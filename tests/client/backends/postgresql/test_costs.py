@@ -5,12 +5,12 @@ import time
 
 import pytest
 
-from minibroker_client import RpcClient, Worker
-from minibroker_client.backends.postgresql import PostgresDriver
+from minibroker_client import Queue, RpcClient, Worker
+from minibroker_client.backends.postgresql import PostgresDriver, readiness
 from minibroker_client.backends.postgresql.database import Database
 
 from ....support.servers.postgresql import PostgresServer
-from ....support.waiting import wait_until
+from ....support.waiting import TIMEOUT
 from ..drivers import driver_factory, lease, outgoing, put
 from ..namespaces import address_of
 
@@ -60,6 +60,8 @@ def test_a_backlog_adds_no_work_whatever_the_statistics(
     driver.nack(leased)
     driver.ack(lease(driver, 3))
     driver.lease_expired("q", 50, 0)
+    driver.limit_counts(1)
+    assert (driver.size("q"), driver.size("idle0")) == (1, 0)
     for statement, *parameters in list(statements):
         cost, pages = explain(driver, statement, *parameters)
         assert cost < JIT_ABOVE_COST / 2, statement
@@ -67,16 +69,29 @@ def test_a_backlog_adds_no_work_whatever_the_statistics(
     driver._run("DROP SCHEMA {schema} CASCADE")
 
 
-def test_neither_send_nor_a_worker_counts_the_backlog_for_each_job(url, statements):
-    done, worker = [], Worker(url)
-    worker.handler("jobs")(done.append)
-    with worker, RpcClient(url) as client:
-        client.send("jobs", "first")
-        statements.clear()
-        for number in range(10):
-            client.send("jobs", number)
-        wait_until(lambda: len(done) == 11)
-        assert not [each for each, *_ in statements if "count(*)" in each]
+def test_only_the_application_counts_a_backlog(url, connect, statements):
+    def counts():
+        return sum("(SELECT count(*) FROM" in each and "queue =" in each for each, *_ in statements)
+
+    worker = Worker(url)
+    worker.handler("jobs")(str)
+    with RpcClient(url) as client:
+        client.send_many(Queue("jobs"), range(3))
+        client.send_many("other", range(3))
+        with worker:
+            assert client.call("jobs", 1) == "1"
+    assert counts() == 0
+    assert connect().default_channel.queue_declare("other", passive=True).message_count == 3
+    assert counts() == 1
+
+
+def test_due_messages_are_made_ready_as_fast_as_they_are_leased(driver, statements, monkeypatch):
+    monkeypatch.setattr(readiness, "BUSY_POLL_INTERVAL", 1000)
+    monkeypatch.setattr(readiness, "MAX_POLL_INTERVAL", 1000)
+    driver._readiness.on_listening(True)
+    driver._run(FILL, 1200, "-1 day")
+    assert [len(driver.lease([("q", 100)], TIMEOUT)) for _ in range(12)] == [100] * 12
+    assert sum("released" in each for each, *_ in statements) == 3
 
 
 @pytest.mark.full

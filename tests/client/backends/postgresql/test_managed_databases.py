@@ -6,7 +6,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from minibroker_client import RpcClient, Worker
+from minibroker_client import Queue, RpcClient, Worker
 from minibroker_client.backends.postgresql import listener, readiness
 from minibroker_client.exceptions import MiniBrokerClientError
 
@@ -41,10 +41,11 @@ def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, s
     url = f"{pooler.url}?prefix={schema}"
     received, client = start_worker(stack, url), stack.enter_context(RpcClient(url))
     sessions = [stack.enter_context(require_module("psycopg").connect(pooler.url)) for _ in "ab"]
-    client.send("jobs", "first", transaction=sessions[0])
+    client.send(Queue("jobs", auto_delete=False), "first", transaction=sessions[0])
     # The transactions now hold the whole pool, so a send must not need the client's connection.
     for number in range(10):
-        client.send("jobs", number, transaction=sessions[number % 2], timeout=1)
+        queue = Queue("jobs", auto_delete=False) if number % 3 else "jobs"
+        client.send(queue, number, transaction=sessions[number % 2], timeout=1)
     for each in sessions:
         leftovers = "SELECT pg_listening_channels() UNION SELECT name FROM pg_prepared_statements"
         assert each.execute(leftovers).fetchall() == []

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from minibroker_client import Queue, RpcClient, aio
-from minibroker_client.exceptions import NotSupported, SendManyError
+from minibroker_client.exceptions import NotSupported, PreconditionFailed, SendManyError
 
 from ....support.installed import require_module
 from ....support.servers.serve import environment
@@ -156,6 +156,23 @@ def test_a_missing_or_deleted_queue_is_declared(client, database, connect, isola
         jobs.delete()
 
 
+def test_a_conflicting_definition_is_rejected(client, database):
+    client.send(Queue("jobs", max_priority=1), 1, transaction=database)
+    with pytest.raises(PreconditionFailed, match="x-max-priority"):
+        client.send(Queue("jobs", max_priority=2), 1, transaction=database)
+
+
+def test_a_job_carries_the_callers_trace(client, database, jobs, stack):
+    provider = require_module("opentelemetry.sdk.trace").TracerProvider()
+    tracing = require_module("minibroker_client.tracing").Tracing()
+    tracing.instrument(tracer_provider=provider)
+    stack.callback(tracing.uninstrument)
+    with provider.get_tracer("test").start_as_current_span("web") as span:
+        client.send("jobs", 1, transaction=database)
+    database.commit()
+    assert f"{span.get_span_context().trace_id:032x}" in jobs.get().headers["traceparent"]
+
+
 def test_psycopgs_transaction_object_and_autocommit_mode_work(client, server, jobs):
     with server.connect() as connection:
         with connection.transaction() as transaction:
@@ -197,7 +214,7 @@ def test_a_failed_insert_raises_the_librarys_error_and_is_not_rolled_back(client
     database.rollback()
 
 
-def test_send_many_reports_the_jobs_before_an_invalid_body(client, database, jobs, address):
+def test_send_many_reports_the_jobs_before_an_invalid_body(client, database, jobs):
     with pytest.raises(SendManyError) as raised:
         client.send_many("jobs", [*range(501), object()], transaction=database)
     database.commit()
