@@ -246,6 +246,8 @@ def destinations(
         return [], cast("EmbeddedBroker", hostname)
     if isinstance(hostname, str):
         return split_urls(hostname), None
+    if hasattr(hostname, "render_as_string"):  # SQLAlchemy's URL, which is also a tuple
+        raise TypeError("a broker URL must be a str: use url.render_as_string(hide_password=False)")
     if isinstance(hostname, bytes | os.PathLike):
         raise TypeError(f'a broker URL must be a str, such as "file:directory", not {hostname!r}')
     return list(cast("Iterable[str]", hostname or ())), None

@@ -1,8 +1,8 @@
 """One connection to PostgreSQL, on which each statement is a transaction of its own.
 
 Statements use `psycopg.pq`, psycopg's libpq interface, because a cursor cannot time out when the
-server stops responding. None changes a session setting: behind a pooler in transaction mode, each
-statement may run in a different session.
+server stops responding. Behind a pooler, each statement may run in a different session, which the
+application also uses, so nothing is then prepared or set for the session.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ SLOWEST_WRITE_RATE = 4 * MIB
 """Bytes per second. The time that a server needs to store large bodies extends the timeout."""
 WAIT_INTERVAL = 0.25
 """Seconds after which a waiting thread checks whether the connection has been closed."""
-SESSION = "SELECT pg_backend_pid(), current_setting('transaction_read_only')::boolean"
+SESSION = """SELECT pg_backend_pid(), current_setting('transaction_read_only')::boolean,
+    current_setting('transaction_isolation')"""
 READ_ONLY = "25006"
 CONFLICTS = frozenset({"40001", "40P01"})
 """The SQLSTATEs of a serialization failure and a deadlock, which roll the statement back."""
@@ -96,13 +97,16 @@ class Database:
         self._socket: int = self._pgconn.socket
         self._preparable, self._prepared_name = "", b""
         try:
-            [(pid, is_read_only)] = self.run(SESSION)
+            [(pid, is_read_only, isolation)] = self.run(SESSION)
+            self.is_read_only: bool = is_read_only
+            self.is_direct: bool = pid == self._pgconn.backend_pid
+            """Whether there is no pooler, which would announce a process ID of its own."""
+            if self.is_direct and isolation != "read committed":
+                # Serializable leases would make the application's commits fail.
+                self.run_script("SET default_transaction_isolation = 'read committed'")
         except BaseException:
             self.close()
             raise
-        self.is_read_only: bool = is_read_only
-        self.is_direct: bool = pid == self._pgconn.backend_pid
-        """Whether there is no pooler, which would announce a process ID of its own."""
 
     def allow_preparing(self, statement: str) -> None:
         """Save the planning of one frequent statement, unless there is a pooler.

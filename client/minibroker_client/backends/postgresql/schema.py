@@ -84,11 +84,11 @@ class Schema:
 
     def _create(self, database: Database, has_schema: bool) -> None:
         advice = "Create them with the SQL in docs/backends/postgresql.md"
-        missing = f"the tables in schema {self.name!r} do not exist"
+        tables = f"the tables in schema {self.name!r}"
         if not self._may_create:
-            raise DriverError(f"PostgreSQL: {missing}, and create=False is set. {advice}")
+            raise DriverError(f"PostgreSQL: {tables} are missing (create=False). {advice}")
         try:
             database.run_script(self.sql(("" if has_schema else CREATE_SCHEMA) + CREATE_TABLES))
         except StatementError as error:
             if error.sqlstate not in ALREADY_EXISTS or not self._find(database)[1]:
-                raise DriverError(f"{error}, so {missing}. {advice}") from error
+                raise DriverError(f"{error}; cannot create {tables}. {advice}") from error

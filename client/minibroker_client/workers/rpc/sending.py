@@ -93,7 +93,14 @@ class Sender(Requests):
             return await dialect.transaction_target(outgoing.queue)
 
         failure = f"no job was sent, because queue {outgoing.queue!r} was not declared"
-        target = await self.perform(attempt, outgoing.timeout, failure)
+        try:
+            target = await self.perform(attempt, outgoing.timeout, failure)
+        except TimeoutError as error:
+            error.add_note(
+                "The client declares queues on its own connection. Behind a pooler, open "
+                "transactions may be holding the whole pool: see docs/backends/postgresql.md."
+            )
+            raise
         self.targets[outgoing.queue] = outgoing.definition, target
         return target
 

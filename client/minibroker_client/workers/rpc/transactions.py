@@ -56,24 +56,29 @@ class TransactionPublisher:
 
     async def publish(self, messages: Sequence[JobMessage]) -> None:
         """Insert messages, after declaring the queue if that is necessary."""
-        outgoing, connection = self._outgoing, self._connection
         rows = [self._encode(each) for each in messages]
-        definition, target = self._targets.get(outgoing.queue, (None, None))
-        if not (
-            target is not None
-            and _is_covered(outgoing.definition, definition)
-            and await target.is_reached_by(connection)
-            and await target.insert(connection, rows, if_unchanged=True)
-        ):
-            target = await self._declare(outgoing)
-            if not await target.is_reached_by(connection):
+        if not await self._insert_if_declared(rows):
+            target = await self._declare(self._outgoing)
+            if not await target.is_reached_by(self._connection):
                 raise NotSupported(
                     "transaction is a connection to another database or server than the client's "
                     f"URL, whose database is {target.database_name!r}: no worker would see the job"
                 )
-            await target.insert(connection, rows, if_unchanged=False)
+            await target.insert(self._connection, rows, if_unchanged=False)
         for each in messages:
             each.state = "confirmed"
+
+    async def _insert_if_declared(self, rows: Sequence[tuple[Message, int]]) -> bool:
+        definition, target = self._targets.get(self.routing_key, (None, None))
+        if target is None or not _is_covered(self._outgoing.definition, definition):
+            return False
+        if not await target.is_reached_by(self._connection):
+            return False
+        try:
+            return await target.insert(self._connection, rows, if_unchanged=True)
+        except Exception:
+            self._targets.pop(self.routing_key, None)  # the next send restores dropped tables
+            raise
 
     def _encode(self, job: JobMessage) -> tuple[Message, int]:
         from minibroker.model.message import Message  # noqa: PLC0415 -- see the module docstring

@@ -116,7 +116,11 @@ def test_a_failed_commit_is_not_confirmed(address, driver):
 def test_consumers_compete_in_a_serializable_database(server, schema):
     url = f"{server.url}?options=-c%20default_transaction_isolation%3Dserializable"
     with driver_factory(address_of(url, {"prefix": schema}), PostgresDriver) as open_driver:
-        LeasesContract().test_threads_get_each_message_exactly_once((open_driver(), open_driver()))
+        direct, *pooled = (open_driver() for _ in range(3))
+        assert direct.database.run("SHOW transaction_isolation") == [["read committed"]]
+        for each in pooled:  # behind a pooler, the setting stays
+            each.database.run_script("RESET default_transaction_isolation")
+        LeasesContract().test_threads_get_each_message_exactly_once(pooled)
 
 
 def test_a_silent_server_ends_the_connection(driver, server, monkeypatch):

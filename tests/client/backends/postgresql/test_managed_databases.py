@@ -54,6 +54,21 @@ def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, s
     assert [client.call("jobs", number) for number in range(10)] == list(range(10))
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("reserve", [0, 1])
+def test_a_first_send_needs_a_free_or_reserve_connection(server, schema, stack, tmp_path, reserve):
+    settings = {"default_pool_size": 1, "reserve_pool_size": reserve, "reserve_pool_timeout": 0.1}
+    pooler = stack.enter_context(PgBouncer(tmp_path, server, **settings))
+    client = stack.enter_context(RpcClient(f"{pooler.url}?prefix={schema}"))
+    with require_module("psycopg").connect(pooler.url) as connection:
+        connection.execute("SELECT 1")
+        if reserve:
+            assert client.send("jobs", 1, transaction=connection)
+        else:
+            with pytest.raises(TimeoutError, match="(?s)no job was sent.*whole pool"):
+                client.send("jobs", 1, transaction=connection, timeout=0.1)
+
+
 def describe_tables(address):
     """Return the columns, indexes and settings of an address's tables."""
     found = run(

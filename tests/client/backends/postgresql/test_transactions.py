@@ -15,7 +15,7 @@ from minibroker_client.exceptions import NotSupported, PreconditionFailed, SendM
 from ....support.installed import require_module
 from ....support.servers.serve import environment
 from ..conformance import declared
-from .admin import run
+from .admin import erase, run
 from .conftest import MANUAL
 
 
@@ -156,6 +156,20 @@ def test_a_missing_or_deleted_queue_is_declared(client, database, connect, isola
         jobs.delete()
 
 
+def test_dropped_tables_fail_one_transaction_and_are_then_created_again(
+    client, database, address, connect
+):
+    client.send("jobs", "dropped", transaction=database)
+    database.commit()
+    erase(address)
+    with pytest.raises(require_module("psycopg.errors").UndefinedTable):
+        client.send("jobs", "failed", transaction=database)
+    database.rollback()
+    client.send("jobs", "stored", transaction=database)
+    database.commit()
+    assert take_all(declared(connect(), "jobs")) == ["stored"]
+
+
 def test_a_conflicting_definition_is_rejected(client, database):
     client.send(Queue("jobs", max_priority=1), 1, transaction=database)
     with pytest.raises(PreconditionFailed, match="x-max-priority"):
@@ -200,6 +214,8 @@ def test_other_transports_and_objects_are_rejected(client, database):
     with engine.connect() as sqlite, pytest.raises(NotSupported, match="not to sqlite"):
         client.send("jobs", 1, transaction=sqlite)
     engine.dispose()
+    with RpcClient(engine.url) as other, pytest.raises(TypeError, match="render_as_string"):
+        other.send("jobs", 1)
     for wrong in (engine, True, False):
         with pytest.raises(TypeError, match="must be a connection"):
             client.send("jobs", 1, transaction=wrong)
