@@ -1,7 +1,7 @@
 """Compares `RpcClient.send` and `Worker` with Procrastinate, on one PostgreSQL server.
 
-Each library runs in its own process, and every commit is synced. The bodies differ. A drain
-includes the start and the stop of the worker.
+Each library runs in its own process, with bodies that differ. Every commit waits for a sync, except
+MiniBroker's acks. A drain includes the start and the stop of the worker.
 """
 
 from collections.abc import Callable

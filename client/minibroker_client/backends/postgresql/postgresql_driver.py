@@ -190,7 +190,8 @@ class PostgresDriver:
             name = escape(queue)
             if not self._readiness.claim(name):
                 continue
-            if found := self._take(statements.LEASE, queue, limit):
+            statement = statements.LEASE_ONE if limit == 1 else statements.LEASE
+            if found := self._take(statement, queue, limit):
                 leased += found
                 self._readiness.mark_ready(name)
             else:

@@ -81,26 +81,37 @@ milliseconds until more are due. They are negative if it has found due rows: mor
 """
 
 
-def _lease(condition: str) -> str:
-    head = _first(
-        "id, priority, octet_length(body) AS size", condition, READY_ORDER, "$2", _SKIP_LOCKED
-    )
+def _lease(ids: str) -> str:
     return f"""
 UPDATE {{schema}}.messages
 SET due = clock_timestamp() + $3 * {MILLISECOND}, token = $4 + id, deliveries = deliveries + 1
-WHERE id = ANY(ARRAY(
-    SELECT id FROM (
-        SELECT id, sum(size) OVER (ORDER BY {READY_ORDER}) - size AS earlier FROM ({head}) AS sized
-    ) AS totals WHERE earlier < {MAX_PREFETCH_BYTES}))
+WHERE id = {ids}
 RETURNING -priority, id, token, deliveries - 1, expires, fields, body"""
 
 
+def _ids_within_size_limit(condition: str) -> str:
+    columns = "id, priority, octet_length(body) AS size"
+    head = _first(columns, condition, READY_ORDER, "$2", _SKIP_LOCKED)
+    return f"""ANY(ARRAY(
+    SELECT id FROM (
+        SELECT id, sum(size) OVER (ORDER BY {READY_ORDER}) - size AS earlier FROM ({head}) AS sized
+    ) AS totals WHERE earlier < {MAX_PREFETCH_BYTES}))"""
+
+
 _IS_READY = "queue = $1 AND due IS NULL"
-LEASE = _lease(_IS_READY)
+LEASE = _lease(_ids_within_size_limit(_IS_READY))
 """Leases up to `$2` rows of queue `$1` for `$3` milliseconds, with the random number `$4`."""
-LEASE_BY_ID = _lease(f"{_IS_READY} AND id = ANY($5::bigint[])")
+LEASE_ONE = _lease(
+    f"(SELECT id FROM {{schema}}.messages WHERE {_IS_READY} "
+    f"ORDER BY {READY_ORDER} LIMIT $2 {_SKIP_LOCKED})"
+)
+"""Replaces `LEASE` for one row, because it is quicker to plan."""
+LEASE_BY_ID = _lease(_ids_within_size_limit(f"{_IS_READY} AND id = ANY($5::bigint[])"))
 EXPIRY_TIMES = _first("id, expires", _IS_READY, READY_ORDER, "$2")
-ACK = f"DELETE FROM {{schema}}.messages WHERE {IS_HELD} RETURNING token"
+ACK = f"""
+DELETE FROM {{schema}}.messages WHERE {IS_HELD}
+RETURNING token, set_config('synchronous_commit', 'off', true)"""
+"""The commit does not wait for the disk or a standby. Losing an ack only causes a redelivery."""
 RENEW = f"""
 UPDATE {{schema}}.messages SET due = clock_timestamp() + $3 * {MILLISECOND}
 WHERE {IS_HELD} RETURNING token"""
