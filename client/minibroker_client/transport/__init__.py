@@ -31,6 +31,7 @@ __all__ = [
     "scheme_of",
 ]
 
+_POSTGRESQL = "minibroker_client.backends.postgresql"
 _MODULES = {
     "amqp": "minibroker_client.transport.amqp",
     "amqps": "minibroker_client.transport.amqp",
@@ -42,8 +43,8 @@ _MODULES = {
     "mongodb": "minibroker_client.backends.mongodb",
     "mongodb+srv": "minibroker_client.backends.mongodb",
     "nats": "minibroker_client.backends.nats",
-    "postgres": "minibroker_client.backends.postgresql",
-    "postgresql": "minibroker_client.backends.postgresql",
+    "postgres": _POSTGRESQL,
+    "postgresql": _POSTGRESQL,
     "redis": "minibroker_client.backends.redis",
     "rediss": "minibroker_client.backends.redis",
     "sentinel": "minibroker_client.backends.redis",
@@ -57,10 +58,7 @@ docs/backends/writing-a-transport.md.
 """
 _SCHEME_SYNONYMS = {
     "librabbitmq": "amqp", "pyamqp": "amqp", "postgis": "postgresql",
-    **{
-        f"postgresql+{library}": "postgresql"
-        for library in ("asyncpg", "psycopg", "psycopg2")
-    },
+    **{f"postgresql+{library}": "postgresql" for library in ("asyncpg", "psycopg", "psycopg2")},
 }  # fmt: skip
 """Kombu's and Celery's synonyms for `amqp`, and GeoDjango's and SQLAlchemy's for `postgresql`."""
 _KOMBU_CLASS_PATTERN = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
@@ -120,7 +118,8 @@ def get_transport(scheme: str) -> Transport:
             "see docs/embedding/bridges.md"
         )
     module = _MODULES.get(scheme)
-    if module is None and scheme in _installed():
+    # Packages could provide PostgreSQL before it was built in, and store their queues differently.
+    if module in {None, _POSTGRESQL} and scheme in _installed():
         module = _installed()[scheme].value
     if module is None and "." in scheme:
         raise ValueError(

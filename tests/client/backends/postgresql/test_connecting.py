@@ -2,6 +2,7 @@
 
 import ssl
 import subprocess
+from importlib.metadata import EntryPoint
 from urllib.parse import quote
 
 import pytest
@@ -9,7 +10,7 @@ import trustme
 
 from minibroker.admin.api import is_backend_url
 from minibroker.common.safe_text import safe_message
-from minibroker_client import Connection
+from minibroker_client import Connection, transport
 from minibroker_client.backends.postgresql.parameters import DEFAULTS, libpq_parameters
 from minibroker_client.exceptions import MiniBrokerClientError
 
@@ -55,6 +56,13 @@ def test_other_libraries_schemes_are_accepted(scheme):
     url = f"{scheme}://me@h/shop?ssl=verify-full&prefix=own&lease=5"
     assert parameters_of(url) == parameters_of("postgresql://me@h/shop?sslmode=verify-full")
     assert is_backend_url(url)
+
+
+@pytest.mark.parametrize(("scheme", "is_replaced"), [("postgresql", True), ("redis", False)])
+def test_a_package_that_provides_the_scheme_is_still_used(scheme, is_replaced, monkeypatch):
+    point = EntryPoint(scheme, "minibroker_client.transport.memory", transport.GROUP)
+    monkeypatch.setattr(transport, "_installed", lambda: {scheme: point})
+    assert (transport.get_transport(scheme) is transport.get_transport("memory")) == is_replaced
 
 
 def test_options_may_have_a_plus_for_a_space():

@@ -85,7 +85,10 @@ def test_only_the_application_counts_a_backlog(url, connect, statements):
     assert counts() == 1
 
 
-def test_due_messages_are_made_ready_as_fast_as_they_are_leased(driver, statements, monkeypatch):
+def test_due_messages_are_made_ready_as_fast_as_they_are_leased(
+    open_driver, statements, monkeypatch
+):
+    driver = open_driver(notify=False)  # a starting listener would cause another poll
     monkeypatch.setattr(readiness, "BUSY_POLL_INTERVAL", 1000)
     monkeypatch.setattr(readiness, "MAX_POLL_INTERVAL", 1000)
     driver._readiness.on_listening(True)
