@@ -33,7 +33,7 @@ from .workers.failures import Failure
 from .workers.job import Job
 from .workers.jobs import Jobs
 from .workers.outcomes import Outcome
-from .workers.rpc.transactions import TransactionPublisher
+from .workers.rpc.transactions import JobInserter
 from .workers.subscriptions import Untraced
 
 __all__ = ["Tracing", "processing"]
@@ -161,7 +161,7 @@ def _publish_async(method: Method) -> Method:
 
 def _publish_batch(method: Method) -> Method:
     async def publish(
-        publisher: BatchPublisher | TransactionPublisher, messages: Sequence[TrackedMessage]
+        publisher: BatchPublisher | JobInserter, messages: Sequence[TrackedMessage]
     ) -> None:
         attributes = _attributes("send", publisher.exchange, publisher.routing_key)
         if len(messages) == 1:
@@ -271,7 +271,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (SimpleBase, "get", _get),
     (AsyncProducer, "publish", _publish_async),
     (BatchPublisher, "publish", _publish_batch),
-    (TransactionPublisher, "publish", _publish_batch),
+    (JobInserter, "publish", _publish_batch),
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from .urls import mask_libpq_secrets
+
 MAX_MESSAGE_LENGTH = 1000
 """The number of characters beyond which `safe_message` omits the middle of a message."""
 _URL_PASSWORD = r"""(?x)(://[^:/@\s\[]*:)
@@ -12,12 +14,6 @@ _URL_PASSWORD = r"""(?x)(://[^:/@\s\[]*:)
 _SECRET_FIELD = r"""(?xi)((?:\{|,[ ])'[\w-]{0,30}(?:pass|secret|token)[\w-]{0,30}':[ ])
         (?:'(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^,}]+)"""
 """Matches an entry such as `'password': 'secret'` in the `repr` of a dictionary."""
-_LIBPQ_SECRET = r"""((?:^|[?&])(?:(?:ssl)?password|oauth_client_secret|scram_\w+_key)=)[^&\s]+"""
-
-
-def mask_libpq_secrets(text: str, mask: str = "**") -> str:
-    """Mask the secrets that a PostgreSQL URL can have in its query string."""
-    return re.sub(_LIBPQ_SECRET, lambda found: found[1] + mask, text)
 
 
 def printable(text: str) -> str:

@@ -36,6 +36,7 @@ HOSTLESS_SCHEMES = frozenset({"memory"})
 _DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "postg", "sqs")
 """The beginnings of the schemes. PostgreSQL has `postgres`, `postgresql` and `postgis`."""
 _LIBPQ_SCHEMES = frozenset({"postgres", "postgresql"})
+_LIBPQ_SECRET = r"""((?:^|[?&])(?:(?:ssl)?password|oauth_client_secret|scram_\w+_key)=)[^&\s]+"""
 
 
 @dataclass(slots=True)
@@ -67,6 +68,11 @@ def has_own_query(scheme: str) -> bool:
     backend's driver.
     """
     return scheme.startswith(_DRIVER_QUERY_SCHEMES)
+
+
+def mask_libpq_secrets(text: str, mask: str = "**") -> str:
+    """Mask the secrets that a PostgreSQL URL can have in its query string."""
+    return re.sub(_LIBPQ_SECRET, lambda found: found[1] + mask, text)
 
 
 def is_url(text: str) -> bool:

@@ -9,9 +9,15 @@ from typing import Any, cast
 from urllib.parse import parse_qsl, quote, urlencode
 
 from minibroker.common.advice import did_you_mean
-from minibroker.common.safe_text import mask_libpq_secrets
 from minibroker.common.text_values import BOOLEANS
-from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
+from minibroker.common.urls import (
+    has_own_query,
+    is_url,
+    mask_libpq_secrets,
+    read_url,
+    split_urls,
+    write_url,
+)
 
 from ..transport import scheme_of
 from ..transport.base import SHARED_QUERY, Address, EmbeddedBroker

@@ -31,7 +31,7 @@ from .rpc import client as rpc
 from .rpc.blocking_job_control import BlockingJobControl
 from .rpc.bulk import BulkSend
 from .rpc.calls import closed_error
-from .rpc.transactions import TransactionPublisher
+from .rpc.transactions import JobInserter
 from .running import WorkerRun
 from .sessions import Url
 from .stop_deadlines import StopWatcher
@@ -387,7 +387,7 @@ def _publisher(
         return _call(thread, client._declare_for_thread(outgoing))
 
     targets = {} if client._blocking_sender is None else client._blocking_sender.targets
-    publisher = TransactionPublisher(transaction, False, outgoing, targets, declare)
+    publisher = JobInserter(transaction, False, outgoing, targets, declare)
     return lambda batch: steps.run(publisher.publish(batch))
 
 

@@ -30,7 +30,7 @@ from .calls import Call, Calls
 from .job_control import JobControl
 from .requests import Requests
 from .sending import BlockingSender, Sender
-from .transactions import TransactionPublisher
+from .transactions import JobInserter
 
 if TYPE_CHECKING:
     from ...backends.postgresql.transactions import Target
@@ -261,7 +261,7 @@ class RpcClient(JobControl):
         if transaction is None:
             return partial(sender.send, outgoing)
         declare = sender.declare_target
-        return TransactionPublisher(transaction, True, outgoing, sender.targets, declare).publish
+        return JobInserter(transaction, True, outgoing, sender.targets, declare).publish
 
     def _sender(self) -> Sender:
         state = self._state()

@@ -25,8 +25,8 @@ Targets: TypeAlias = "dict[str, tuple[Queue | None, Target]]"
 """The queues that a client has declared, each with the definition that it was given."""
 
 
-class TransactionPublisher:
-    """A publisher to one queue, on the caller's connection.
+class JobInserter:
+    """Inserts jobs into one queue, on the caller's connection.
 
     Args:
         transaction: The caller's connection or session.
