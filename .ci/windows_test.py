@@ -41,7 +41,7 @@ DISABLED = (
     "mscoree",  # offers to download Mono
     "mshtml",  # offers to download Gecko
     "winedbg.exe",  # keeps a crashed process waiting
-    "winedevice.exe",  # makes each `stat` call several times slower
+    "winedevice.exe",  # provides the table of sockets, but makes `stat` several times slower
     "winemenubuilder.exe",  # edits the desktop's menus
 )
 """The parts of Wine that are not loaded."""

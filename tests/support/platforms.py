@@ -64,4 +64,4 @@ def address_in_use() -> str:
         return f"Address already in use|{re.escape(caught.value.strerror)}"
 
 
-needs_socket_owners = skip_under_wine("Wine 8 does not report the process of a socket")
+needs_socket_owners = skip_under_wine("the table of sockets is empty without Wine's drivers")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ...support.platforms import needs_socket_owners
+
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
@@ -129,7 +131,9 @@ def test_results_arrive_after_an_in_process_broker_is_replaced(run):
 
 
 @pytest.mark.sample("process")
-@pytest.mark.parametrize("start", [THREAD, PROCESS], ids=["thread", "process"])
+@pytest.mark.parametrize(
+    "start", [THREAD, pytest.param(PROCESS, marks=needs_socket_owners)], ids=["thread", "process"]
+)
 def test_option_fails_only_a_test_whose_task_fails_for_good(run, start):
     result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, OPTION, "-ominibroker_timeout=30")
     result.assert_outcomes(passed=6, failed=2)
@@ -143,6 +147,7 @@ def test_task_errors_are_ignored_by_default(run):
 
 
 @pytest.mark.full
+@needs_socket_owners
 def test_worker_without_events_does_not_pass_unchecked(run):
     worker = WORKER.format(start=PROCESS.format({"CELERY_WORKER_TASK_EVENTS": ""}))
     result = run(worker + OUTCOMES, OPTION, "-ktest_raises", "-ominibroker_timeout=1")
@@ -150,6 +155,7 @@ def test_worker_without_events_does_not_pass_unchecked(run):
 
 
 @pytest.mark.full
+@needs_socket_owners
 def test_task_that_reports_no_end_does_not_fail_its_test(run):
     test = "def test_it(broker_server): touch.delay(''), broker_server.settle()"
     run(WORKER.format(start=PROCESS) + test, OPTION).assert_outcomes(passed=1)
