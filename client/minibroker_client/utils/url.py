@@ -67,8 +67,8 @@ def as_url(  # noqa: PLR0913 -- the parts of a URL
 def sanitize_url(url: str, mask: str = MASK) -> str:
     """Return the URL with its password masked."""
     parts = read_url(url, is_postgresql)
-    password = mask if parts.password else ""
-    return write_url(parts.scheme, parts.host, parts.port, parts.vhost, parts.user, password)
+    place = parts.scheme, parts.host, parts.port
+    return as_url(*place, parts.user, parts.password, parts.vhost, sanitize=True, mask=mask)
 
 
 def maybe_sanitize_url(url: Any, mask: str = MASK) -> Any:
