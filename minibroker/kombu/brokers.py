@@ -8,7 +8,6 @@ its name until `reset` is called or the process exits.
 from __future__ import annotations
 
 import os
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
 
 from ..broker.broker import Broker
+from ..common.celery_apps import celery_apps
 from ..common.urls import read_url
 from ..errors import ConnectionForced, NotAllowed
 from .shared_names import SharedNames, fork_error_text, names
@@ -65,8 +65,7 @@ def _close(connection: Connection, reason: str) -> None:
     Kombu would reconnect without the backend's consumer, so that no result could arrive.
     """
     connection.disconnect(ConnectionForced(reason))
-    state = sys.modules.get("celery._state")
-    for app in list(getattr(state, "_get_active_apps", tuple)()):
+    for app in celery_apps():
         results: Any = getattr(getattr(app, "_backend", None), "result_consumer", None)
         if connection.client and getattr(results, "_connection", None) is connection.client:
             results.on_after_fork()

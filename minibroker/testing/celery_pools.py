@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from ..common.celery_apps import celery_apps
 from .patches.addresses import LOCAL_HOSTS
 
 
@@ -37,11 +38,9 @@ def reset_in_process_pools(broker: object) -> None:
 
 
 def _reset_pools(is_stale: Callable[[Any], bool]) -> None:
-    if (state := sys.modules.get("celery._state")) is None:
-        return
     with suppress(AttributeError):  # a later Celery must not fail tests that do not need this
-        for app in [each for each in state._get_active_apps() if each._pool is not None]:
-            if is_stale(app._pool):
+        for app in celery_apps():
+            if app._pool is not None and is_stale(app._pool):
                 _reset(app)
 
 
