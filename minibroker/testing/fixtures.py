@@ -72,7 +72,7 @@ def fresh_broker(
             broker.recorder.clear()
         shared = request.config.stash.get(SHARED, None)
         if shared and shared.serves_localhost and "broker_server" not in request.fixturenames:
-            vars(broker)["_published_elsewhere"] = shared.watch_publishes()
+            broker._shared_publishes = shared.watch_publishes()
         yield broker
 
 

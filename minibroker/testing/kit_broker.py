@@ -52,6 +52,8 @@ from .watching.recorder import recording_net_changes
 if TYPE_CHECKING:
     import ssl
 
+    from .watching.messages import PublishedMessage
+
 AMQP_PORT = 5672
 """The port for a URL that does not specify one."""
 FOREVER = 10**9
@@ -135,6 +137,8 @@ class TestBroker(Broker, VHostInspector):
         """The broker's servers that run in background threads."""
         self._addresses: set[tuple[str, int]] = set()
         """The hosts and ports at which clients reach it, including redirected ones."""
+        self._shared_publishes: Callable[[], list[PublishedMessage]] = list
+        """Lists what the test has published to the session's broker instead of this one."""
         clock = ManualClock() if clock is None else clock
         self._ignores_missed_heartbeats = isinstance(clock, ManualClock)
         """Whether clients count as alive regardless of how far the clock jumps."""
@@ -236,6 +240,9 @@ class TestBroker(Broker, VHostInspector):
     def _new_socket(self, server: Server) -> FaultySocket:
         """Create a socket for a new client that supports fault injection."""
         return FaultySocket(server, self.faults.clients, self.recorder.errors)
+
+    def _published_elsewhere(self) -> list[PublishedMessage]:
+        return self._shared_publishes()
 
     # -- virtual hosts
 

@@ -363,11 +363,13 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, A
         return
     report = outcome.get_result()
     item.stash[HAS_PASSED] = report.passed and not item.stash.get(IS_RERUN, False)
+    if not report.failed:
+        return
     used, shared = dict(getattr(item, "funcargs", {})), item.config.stash.get(SHARED, None)
     is_requested = used.pop("broker_server", None) is not None  # a real broker is left out
     if shared is not None and shared._brokers and (is_requested or shared.serves_localhost):
         used["broker_server"] = shared.broker
-    names = {id(used[name]): name for name in FIXTURES[::-1] if name in used and report.failed}
+    names = {id(used[name]): name for name in FIXTURES[::-1] if name in used}
     for name in reversed(names.values()):
         if isinstance(used[name], assertions.Assertions) and (text := used[name]._summary()):
             report.sections.append((f"{name} activity", text))

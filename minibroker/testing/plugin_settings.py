@@ -107,17 +107,17 @@ class SharedBroker:
     def watch_publishes(self) -> Callable[[], list[PublishedMessage]]:
         """Return a function that lists the messages published from now on, in any virtual host."""
         start = 0
-        for broker in self._brokers[:1]:
-            broker._parts.settler.catch_up()
-            start = broker.recorder.last_number
+        if self._brokers:
+            self.broker._parts.settler.catch_up()
+            start = self.broker.recorder.last_number
 
         def published() -> list[PublishedMessage]:
-            for broker in self._brokers[:1]:
-                with broker._current():
-                    trails = reversed(broker.recorder.trails.values())
-                    new = takewhile(lambda each: each.number > start, trails)
-                    return [cast("PublishedMessage", it.published) for it in new if it.published]
-            return []
+            if not self._brokers:
+                return []
+            with self.broker._current():
+                trails = reversed(self.broker.recorder.trails.values())
+                new = takewhile(lambda each: each.number > start, trails)
+                return [cast("PublishedMessage", it.published) for it in new if it.published]
 
         return published
 
