@@ -167,11 +167,13 @@ def default_directory() -> Path:
 
 def check_default_url(url: str) -> None:
     """Raise `ValueError` if `up` has failed here, and another project's broker has the URL."""
-    projects, line = all_projects(), f"management http://127.0.0.1:{urlsplit(url).port}"
-    for other in (each for each in projects if line in each.run.get("lines", ())):
-        for own in projects:
-            if own.name == _project_name() and Path(own.directory) in _here_and_above():
-                raise ValueError(
-                    f"the broker of {own} has not started, and the default URL belongs to {other}; "
-                    "run `minibroker up` again, or select a broker with --url"
-                )
+    projects, address = all_projects(), f"http://127.0.0.1:{urlsplit(url).port}"
+    other = next((each for each in projects if each.run.get("management") == address), None)
+    if other is None:
+        return
+    for own in projects:
+        if own.name == _project_name() and Path(own.directory) in _here_and_above():
+            raise ValueError(
+                f"the broker of {own} has not started, and the default URL belongs to {other}; "
+                "run `minibroker up` again, or select a broker with --url"
+            )

@@ -93,7 +93,8 @@ class ProjectBroker(Supervisor):
         if _is_standard_error(log := project.folder / LOG):
             lines.append(f"log {log}")
         project.incomplete = [each for each in project.incomplete if each != project.data]
-        project.run = {**self._origin, "pid": os.getpid(), "lines": lines}
+        facts = {"pid": os.getpid(), "management": ready["management"], "lines": lines}
+        project.run = {**self._origin, **facts}
         project.save()
         print(summary(project), flush=True)
 

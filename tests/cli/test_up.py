@@ -93,6 +93,7 @@ def test_a_project_keeps_its_messages_until_down_v(sh, monkeypatch):
     log_in(lines["ready"], "shop:secret")
     with urlopen(lines["management"], timeout=TIMEOUT) as page:  # although the tag has no web UI
         assert b"<html" in page.read()
+    assert find_project().run["management"] == lines["management"]
     assert "Server startup complete" in Path(lines["log"]).read_text()
     assert "WARNING" not in sh.errors
     for each in (lines["data"], Path(lines["log"]).parent) if os.name != "nt" else ():
@@ -391,7 +392,9 @@ def test_the_flag_and_the_variable_win_over_the_project(sh, monkeypatch):
 def test_after_a_failed_start_commands_do_not_use_another_projects_broker(
     sh, text, options, port, is_rejected
 ):
-    sh.record("other", run={"pid": 1, "lines": ["ready x", f"management http://127.0.0.1:{port}"]})
+    sh.record(
+        "other", run={"pid": 1, "lines": ["ready x"], "management": f"http://127.0.0.1:{port}"}
+    )
     sh.cd("shop")
     Api()  # it connects only for a request
     (sh.project / "compose.yaml").write_text(text)
