@@ -102,18 +102,24 @@ def _resolve(given: Mapping[str, Any], files: list[Path]) -> tuple[dict[str, Any
 
 def _report_earlier_data(project: Project, data: str) -> None:
     """Name the data that the user may expect, after omitting an option or moving the project."""
-    earlier, new = [project], Path(project.directory)
-    for each in () if project.vhost else all_projects():
-        old = Path(each.directory)
-        is_moved = (old.name == new.name or old.parent == new.parent) and not old.exists()
-        if each.name == project.name and old != new:
-            earlier += [each] if is_moved or each.started_in == project.started_in else []
+    earlier = [project]
+    if not project.vhost:  # this is the project's first start
+        earlier += [each for each in all_projects() if _may_precede(each, project)]
     for each in earlier:
         if each.vhost and each.data and each.data != data and Path(each.data).exists():
             _notice(
                 f"the queues of an earlier start for {each} are not loaded; to use them, "
                 f"restart with its --compose option or with --data {each.data}"
             )
+
+
+def _may_precede(other: Project, project: Project) -> bool:
+    """Return whether `other` was started from the same place, or seems to have been moved here."""
+    old, new = Path(other.directory), Path(project.directory)
+    if other.name != project.name or old == new:
+        return False
+    is_moved = (old.name == new.name or old.parent == new.parent) and not old.exists()
+    return is_moved or other.started_in == project.started_in
 
 
 def _report_running(project: Project, files: list[Path], words: list[str]) -> None:
