@@ -116,6 +116,12 @@ def test_django_example_passes_fault_exploration(django_project: Path) -> None:
 def test_django_example_shows_a_missing_setting(django_project, setting, fault, cause) -> None:
     settings = django_project / "shop/settings.py"
     settings.write_text(settings.read_text().replace(setting, "UNUSED"))
+    # A job of a few milliseconds can end between its early ack and the kill.
+    tasks, work = django_project / "shop/tasks.py", "    Order.objects.filter"
+    assert work in tasks.read_text()
+    tasks.write_text(
+        "import time\n" + tasks.read_text().replace(work, f"    time.sleep(2)\n{work}")
+    )
     options = f"--minibroker-case={fault}:celery:1", "-ktest_order_gets"
     output = run_tests(django_project, *options, timeout=3 * TIMEOUT, status=1)
     assert f"found 1 problem: {cause}" in output
