@@ -116,7 +116,8 @@ def test_the_tests_of_an_example_project_pass(release, folder, tmp_path):
 
 def test_the_example_programs_load_and_the_shop_prints_its_orders(manual):
     require_module("fastapi")
-    names = ", ".join(sorted(each.stem for each in (manual / "examples").glob("*.py")))
+    modules = {each.stem for each in (manual / "examples").glob("*.py")}
+    names = ", ".join(sorted(modules - {"job_status"}))  # it needs arguments and a job queue
     for arguments, expected in [
         (["-c", f"import {names}"], ""),
         (["orders.py", "memory://"], EXPECTED_OUTPUT),

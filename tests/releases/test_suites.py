@@ -15,8 +15,8 @@ from ..support.hanging import disable_watchdog
 from ..support.releases import MANUAL, RELEASES, archive_of
 from .public_tests import PublicTests
 
-OMITTED = "bench", "checks", "docs", "external", "fuzz", "interop", "tools"
-"""These test folders check tools, or the release's own files, or run in `test_manuals`."""
+OMITTED = "bench", "checks", "docs", "external", "fuzz", "interop", "support", "tools"
+"""These test folders check tools, test helpers or the release's own files, or run in `test_manuals`."""
 TIMEOUT = 1800
 
 

@@ -15,6 +15,7 @@ RELEASES = {
     "0.2.0": "aae7b4f400589f0566199bff7d667dbcffa7bc6c",
     "0.3.0": "cddda66ba334c50794b0846ec507f525f8f600e2",
     "0.4.0": "9ba4a296cd393ec20abd2354518e819c18813830",
+    "0.5.0": "84a5b555f84bf00ed5b4a1217d8fbbcf29c9fe78",
 }
 """The commit of each release, oldest first."""
 LATEST = next(reversed(RELEASES))
