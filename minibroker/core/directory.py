@@ -20,13 +20,14 @@ from .base import BrokerBase
 
 if TYPE_CHECKING:
     from ..common.directory_options import DirectoryOptions
-    from ..model import inactive
+    from ..model import inactive, overdue
     from ..storage import commit
     from ..storage.journal import snapshots
     from ..storage.segments import filesystem
 else:
     commit = LazyModule("minibroker.storage.commit")
     inactive = LazyModule("minibroker.model.inactive")
+    overdue = LazyModule("minibroker.model.overdue")
     snapshots = LazyModule("minibroker.storage.journal.snapshots")
 
 OVERDUE_AT_OPENING = 1000
@@ -56,7 +57,9 @@ class DirectoryOperations(BrokerBase):
             with self._lock:
                 durability = self._open_storage(data, options)
                 self._clock_offset = durability.clock.ahead
-                durability.run_overdue_timers(sys.maxsize if is_manual else OVERDUE_AT_OPENING)
+                self._run_overdue_timers(
+                    durability, sys.maxsize if is_manual else OVERDUE_AT_OPENING
+                )
         except BaseException:
             self._stop_clock()
             self.closed = True
@@ -74,6 +77,13 @@ class DirectoryOperations(BrokerBase):
         if has_policies or self._model.parameters:
             for warning in inactive.plugin_warnings(self._model):
                 logger.warning("%s", warning)
+
+    def _run_overdue_timers(self, durability: commit.Durability, limit: int) -> None:
+        model, now = self._model, self._model.now()
+        if unfinished := durability.run_overdue_timers(now, limit):
+            model.overdue = overdue.OverdueMessages(
+                model, unfinished, now, lambda: self.closed, self._commit_if_backlogged
+            )
 
     def _open_storage(
         self,

@@ -27,7 +27,7 @@ EMPTY = "^$"
 
 
 class AnswerPending(Exception):
-    """A check requires an answer from an authentication service, and cannot wait for it.
+    """An operation would have to block, for an authentication service or for overdue messages.
 
     The operation has had no effect, and must be repeated after `fetch`. This is not an `AMQPError`,
     so no handler reports it as a refusal.

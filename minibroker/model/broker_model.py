@@ -38,6 +38,8 @@ from .vhost import VHost
 if TYPE_CHECKING:
     from threading import Condition
 
+    from .overdue import OverdueMessages
+
 
 class BrokerModel:
     """The virtual hosts and users of one broker. Not thread-safe: callers must hold `lock`.
@@ -109,6 +111,8 @@ class BrokerModel:
         self.parameters: IndexedDict[ParameterKey, Any] = IndexedDict()
         self.journal: AbstractJournal | None = None
         """The journal that persists durable state, once a data directory is open."""
+        self.overdue: OverdueMessages | None = None
+        """The messages that fell due while the data directory was closed, if any may be left."""
         self.directory_id = ""
         """A random name for the open data directory, if there is one; see `common.jobs`."""
         self.observer: Observer | None = None

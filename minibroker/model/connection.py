@@ -9,6 +9,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
 
 from ..common.delivery_index import DeliveryIndex
@@ -53,6 +55,12 @@ class AbstractServerConnection(ABC):
     def describe_client(self) -> Client:
         """Return the client as the broker's error log identifies it."""
         return Client(self.protocol, "")
+
+    def run_before_reply(self, work: Callable[[], None]) -> None:  # noqa: B027 -- optional
+        """Postpone the current request until `work` has released a queue's overdue messages.
+
+        A protocol that reports counts raises `AnswerPending`. MQTT and STOMP do not wait.
+        """
 
 
 class Connection:
@@ -308,6 +316,19 @@ class Connection:
         Only subclasses whose thread may wait implement this. The base class does nothing, and
         timers finish the work.
         """
+
+    def _await_overdue(self, name: str, enough: float = inf) -> None:
+        """Let a queue receive its overdue messages before a request counts or removes them.
+
+        Call it before the request has any effect, and without acquiring the broker lock.
+        """
+        overdue = self.vhost.broker.overdue
+        if overdue is not None and overdue.is_pending(self.vhost, name, enough):
+            release = partial(overdue.release, self.vhost, name, enough)
+            if self._server_connection is None:
+                release()
+            else:
+                self._server_connection.run_before_reply(release)
 
     def _disable_after_fork(self, lock: BrokerLock) -> None:
         """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""

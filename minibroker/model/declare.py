@@ -285,7 +285,6 @@ class Declarations:
     def purge_queue(self, name: str, connection: Connection) -> int:
         """Remove a queue's ready messages and return their number (`queue.purge`)."""
         connection.access.check("read", "queue", name)
-        self.vhost.timers.finish_backlog()  # overdue messages must not arrive after the purge
         queue = self.queue(name, connection)
         check_purge(queue)
         return purge_timer(queue) + queue.purge()

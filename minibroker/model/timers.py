@@ -111,11 +111,6 @@ class Timers:
         """
         self.backlog_until, self._after_backlog = until, frozenset(after)
 
-    def finish_backlog(self) -> None:
-        """Run the rest of the backlog now."""
-        while self.backlog_until is not None and self.run_next(self.backlog_until):
-            pass
-
     def _choose_during_backlog(self, until: int, now: int) -> int:
         """Return the index of the next timer to run."""
         deadlines = self._deadlines
@@ -145,6 +140,12 @@ class Timers:
         until = self.backlog_until
         timer = deadlines.pop(0 if until is None else self._choose_during_backlog(until, now))[2]
         timer.when = None
+        self.run(timer, now)
+        return True
+
+    def run(self, timer: Timer, now: int) -> None:
+        """Unset a timer and run it as `run_next` does, even if it is not the first."""
+        timer.clear()
         try:
             timer._callback(now)
         except BaseException as error:
@@ -153,7 +154,6 @@ class Timers:
             if self._on_error is None or not isinstance(error, Exception):
                 raise
             self._on_error(timer, error)
-        return True
 
     def _add(self, timer: Timer, when: int) -> None:
         earlier = not self._deadlines or when < self._deadlines[0][0]

@@ -369,6 +369,11 @@ class VHost:
 
     # -- Delayed messages
 
+    def release_overdue(self, name: str | None = None) -> None:
+        """Complete a queue, or all queues, before counting; see `overdue`. This may block."""
+        if (overdue := self.broker.overdue) is not None:
+            overdue.release(self, name)
+
     def release_delayed(self, exchange: Exchange, held: Message, message: Message) -> None:
         """Route `message`, the released copy of the delayed message `held`."""
         queues = self.router.walk(exchange, message, (message.routing_key, *message.extra_keys))

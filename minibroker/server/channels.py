@@ -166,6 +166,10 @@ class MethodConnection(ServerConnection):
         except AnswerPending as pending:
             self.wait_for(pending, partial(self.dispatch, number, ids, decode))
 
+    def run_before_reply(self, work: Callable[[], None]) -> None:
+        """Have `wait_for` run blocking work in a thread, and then repeat the current request."""
+        raise AnswerPending(work)
+
     def handle_error(
         self, channel: ServerChannel | None, error: AMQPError, class_id: int, method_id: int
     ) -> None:

@@ -159,7 +159,7 @@ class ServerConnection(AbstractServerConnection):
         self._blocked = False
         """Whether the input is postponed because of flow control."""
         self.is_waiting = False
-        """Whether the input is postponed until an authentication service answers."""
+        """Whether the input is postponed by `wait_for`."""
         self._repeat: Callable[[], object] | None = None
         self._is_lost = False
         self._quiet_until = 0
@@ -372,13 +372,14 @@ class ServerConnection(AbstractServerConnection):
         """Whether the unwritten replies have reached the limit at which input is postponed."""
         return self.reply_bytes >= MAX_REPLY_BACKLOG
 
-    # -- Authentication services
+    # -- Requests that must wait
 
     def wait_for(self, pending: AnswerPending, repeat: Callable[[], object] | None = None) -> None:
         """Postpone all input until a service has answered, then call `repeat` and continue.
 
         With an HTTP backend, a login, `attach` and any operation that checks a permission can raise
-        `AnswerPending`, once for each unknown answer. A protocol must:
+        `AnswerPending`, once for each unknown answer. So can a request that counts a queue with
+        overdue messages; see `run_before_reply`. A protocol must:
 
         - Catch it, undo its own effects so far, and call this method. The model has had none.
         - Stop handling input while `is_waiting`, and pass the rest to `hold`. Without `repeat`, the
@@ -389,7 +390,7 @@ class ServerConnection(AbstractServerConnection):
 
         If `repeat` raises `AnswerPending`, it is called again. An `AMQPError` goes to `fail`.
         """
-        from .auth_chain import THREADS  # noqa: PLC0415 -- already loaded by the login
+        from .auth_chain import THREADS  # noqa: PLC0415 -- most servers never wait
 
         self.is_waiting, self._repeat = True, repeat
         self.held, self.heartbeats.paused = self.held or b"", True
@@ -405,7 +406,7 @@ class ServerConnection(AbstractServerConnection):
             with self.lock:
                 self._on_answer(asked_at)
         except Exception as error:  # noqa: BLE001 -- reported
-            self.broker._model.on_error("asking the authentication service", error)
+            self.broker._model.on_error("waiting to answer a request", error)
             self.abort("internal error")
 
     def _on_answer(self, asked_at: int) -> None:
@@ -519,7 +520,7 @@ class ServerConnection(AbstractServerConnection):
             self.send_unblocked()
             self._quiet_until = self.now() + QUIET_PERIOD
         self.blocked_sent = False
-        if self.authenticator.chain is None:
+        if self.authenticator.chain is None and self._repeat is None:
             self.consume_held(data)
         else:
             self._resume_after_answer(data)
@@ -645,12 +646,12 @@ class ServerConnection(AbstractServerConnection):
     def lost(self) -> None:
         """Clean up after the socket has closed.
 
-        Input that waits for a service is handled first: a client may publish and leave at once.
+        Input postponed by `wait_for` is handled first: a client may publish and leave at once.
         """
         with self.lock:
             self._is_lost = True
-            has_chain = self.authenticator.chain is not None
-            while has_chain and self.state is OPEN and self.held is not None and not self._blocked:
+            may_wait = self.authenticator.chain is not None or self._repeat is not None
+            while may_wait and self.state is OPEN and self.held is not None and not self._blocked:
                 if self.is_waiting:
                     return
                 self.out, self.reply_bytes = [], 0

@@ -99,6 +99,7 @@ class Contents:
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
+        host.release_overdue(queue)
         with host.lock:
             since = parse_mark(after, host.declarations.any_queue(queue))
         source = partial(queue_messages, host, queue, unacked, truncate if where is None else None)
@@ -136,6 +137,7 @@ class Contents:
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
+        host.release_overdue(exchange)
         with host.lock:
             found = host.declarations.exchange(exchange)
         if not isinstance(found, DelayedExchange):
@@ -326,6 +328,8 @@ class Contents:
     def _run_job_request(self, request: JobRequest, vhost: str) -> JobResult:
         """Carry out a request, and store its changes. The caller checks the permissions."""
         host = self._vhost(vhost)
+        if request.operation in {"list", "count", "purge"}:
+            host.release_overdue(request.queue)
         result, has_changed = self._run_steps(host, run_request(host, request))
         if has_changed and host.journal is not None:
             host.journal.committer.wait()
@@ -390,6 +394,7 @@ class Contents:
         host = self._vhost(vhost)
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
+        host.release_overdue(name)
         with host.lock:
             queue = host.declarations.any_queue(name)
             if isinstance(queue, Stream) and not keep_source:

@@ -32,7 +32,9 @@ PORT_KEYS = {
 
 
 def _overview(request: ApiRequest) -> object:
-    node, vhosts, profile = request.node, request.vhosts(), request.broker.profile
+    node, profile = request.node, request.broker.profile
+    has_totals = "queue_totals" in request.query.get("columns", "queue_totals")
+    vhosts = request.counted_vhosts() if has_totals else request.vhosts()  # as in a health check
     row: Row = {
         "minibroker_version": __version__,
         "management_version": profile.version,

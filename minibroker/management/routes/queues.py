@@ -172,7 +172,7 @@ def _sampled_fields(request: ApiRequest) -> Fields[BaseQueue]:
 
 def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
-    for vhost in request.vhosts():
+    for vhost in request.counted_vhosts():
         with vhost.lock:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = _sampled_fields(request)
@@ -183,6 +183,7 @@ def _queues(request: ApiRequest) -> object:
 
 
 def _queue(request: ApiRequest) -> object:
+    request.vhost().release_overdue(request.names["queue"])
     consumers = consumer_fields(request.node)
     more: Fields[BaseQueue] = {
         "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,

@@ -57,11 +57,11 @@ def _peers(vhost: VHost) -> list[Peer]:
 
 
 def _vhosts(request: ApiRequest) -> object:
-    return paged(request, request.vhosts(), _fields(request))
+    return paged(request, request.counted_vhosts(), _fields(request))
 
 
 def _vhost(request: ApiRequest) -> object:
-    return detailed(request, request.vhost(), _fields(request))
+    return detailed(request, request.counted_vhosts()[0], _fields(request))
 
 
 def _put(request: ApiRequest) -> object:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...common.worker_headers import CRASHES_SUFFIX
 from ...errors import InternalError, NotAllowed, PreconditionFailed
 from ...wire.amqp import encode_table
 from ...wire.fields import Table, copy_table
@@ -185,26 +184,18 @@ def get(self: Channel, queue: str, no_ack: bool = False) -> GetOk | None:
             source = self._choose_source(queue)
         if source.settings.expires is not None:
             source.touch()
-        has_backlog = self.vhost.timers.backlog_until is not None
-        if not (has_backlog or (source.expiring and source.head_may_be_expired)):
+        has_overdue = self.vhost.broker.overdue is not None
+        if not (has_overdue or (source.expiring and source.head_may_be_expired)):
             return self._take(source, no_ack)
     finally:
         self.lock.release()
-    # A worker's search for crash records must not delay its start.
-    if has_backlog and not queue.endswith(CRASHES_SUFFIX):
-        self.connection._run_to_completion(partial(_release_overdue, source))
+    # With a second message, the reply does not report the queue as empty too early.
+    self.connection._await_overdue(source.name, enough=2)
     if source.expiring:
         self.connection._run_to_completion(source.expire_head)
     with self.lock:
         self._ensure_open()
         return self._take(source, no_ack)
-
-
-def _release_overdue(source: BaseQueue) -> bool:
-    """Run a timer while the queue is empty, and opening has left overdue messages behind."""
-    vhost = source.vhost
-    is_needed = vhost.timers.backlog_until is not None and not source.message_count
-    return is_needed and vhost.timers.run_next(vhost.now())
 
 
 def _choose_source(self: Channel, name: str) -> BaseQueue:

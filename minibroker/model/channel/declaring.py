@@ -77,6 +77,7 @@ def delete_exchange(self: Channel, name: str, if_unused: bool = False) -> None:
         PreconditionFailed: `if_unused` is set and the exchange has bindings.
         AccessRefused: The exchange is predeclared, or the user lacks permission.
     """
+    self.connection._await_overdue(name)
     with self.lock:
         self._ensure_open()
         self.vhost.declarations.delete_exchange(name, self.connection, if_unused)
@@ -112,6 +113,8 @@ def declare_queue(  # noqa: PLR0913 -- the fields of queue.declare
         ResourceLocked: The queue is exclusive to another connection.
         AccessRefused: The name is reserved, or the user lacks permission.
     """
+    if not self.connection._probes_queues:  # a worker or a sender of jobs needs no count
+        self.connection._await_overdue(name)
     with self.lock:
         self._ensure_open()
         name = normalize_name("queue name", name)
@@ -170,6 +173,7 @@ def delete_queue(self: Channel, name: str, if_unused: bool = False, if_empty: bo
         ResourceLocked: The queue is exclusive to another connection.
         AccessRefused: The user lacks permission.
     """
+    self.connection._await_overdue(name or self._last_queue)
     with self.lock:
         self._ensure_open()
         return self.vhost.declarations.delete_queue(
@@ -192,6 +196,7 @@ def purge_queue(self: Channel, name: str) -> int:
         ResourceLocked: The queue is exclusive to another connection.
         AccessRefused: The user lacks permission.
     """
+    self.connection._await_overdue(name or self._last_queue)
     with self.lock:
         self._ensure_open()
         return self.vhost.declarations.purge_queue(self._resolve_queue_name(name), self.connection)

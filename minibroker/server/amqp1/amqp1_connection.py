@@ -110,6 +110,10 @@ class AMQP1Connection(ServerConnection):
 
     # -- Input
 
+    def run_before_reply(self, work: Callable[[], None]) -> None:
+        """Have `wait_for` run blocking work in a thread, and then repeat the current request."""
+        raise AnswerPending(work)
+
     def consume(self, data: bytes) -> None:
         """Parse and handle the next bytes from the client."""
         at = after = 0

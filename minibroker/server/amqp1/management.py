@@ -172,6 +172,7 @@ def _fields(request: Request, resource: str, defaults: dict[str, Any]) -> dict[s
 def _get_queue(request: Request) -> tuple[int, Any]:
     vhost = request.channel.vhost
     name = request.name
+    request.channel.connection._await_overdue(name)
     queue = vhost.replies[name] if name in vhost.replies else find_queue(vhost, name)
     declared, kind = queue.declaration, queue.kind
     arguments = {"x-queue-type": kind, **declared.arguments}

@@ -36,15 +36,17 @@ MAX_BACKLOGS_AT_OPENING = 10
 """Opening releases at most this many times as many messages as one timer may."""
 
 
-def _delay_timers(model: BrokerModel) -> Iterator[Timer]:
-    """Yield the timers of the delayed message exchanges, and of workers' delay and retry queues."""
+def _delay_timers(model: BrokerModel) -> Iterator[tuple[Timer, DelayedExchange | Queue]]:
+    """Yield each delayed message exchange, delay queue and retry queue, with its timer."""
     from ...model.jobs import waiting_place  # noqa: PLC0415 -- most openings have no overdue timer
 
     for vhost in model.vhosts.values():
-        yield from (it.timer for it in vhost.exchanges.values() if isinstance(it, DelayedExchange))
+        for exchange in vhost.exchanges.values():
+            if isinstance(exchange, DelayedExchange):
+                yield exchange.timer, exchange
         for queue in vhost.queues.values():
             if isinstance(queue, Queue) and queue.head_timer and waiting_place(vhost, queue.name):
-                yield queue.head_timer
+                yield queue.head_timer, queue
 
 
 class Durability:
@@ -91,8 +93,8 @@ class Durability:
         _open_logs.add(self)
         _register_child_finalizers()
 
-    def run_overdue_timers(self, limit: int) -> None:
-        """Run the timers that came due while the log was closed.
+    def run_overdue_timers(self, now: int, limit: int) -> dict[Timer, DelayedExchange | Queue]:
+        """Run the timers that came due while the log was closed, and return the unfinished ones.
 
         A timer of delayed messages or retries releases only about `limit` of them, so that its
         backlog holds up neither the opening nor another queue. The timer thread does the rest.
@@ -102,11 +104,11 @@ class Durability:
         nothing more is written and the directory lock is released.
         """
         model, journal = self.clock.model, self.committer.journal
-        timers, now, left = model.timers, model.now(), MAX_BACKLOGS_AT_OPENING * limit
+        timers, left = model.timers, MAX_BACKLOGS_AT_OPENING * limit
         if (due := timers.next) is None or due > now:
-            return
+            return {}
         released: Counter[Timer] = Counter()
-        delays = set(_delay_timers(model))
+        delays = dict(_delay_timers(model))
         unfinished: dict[Timer, int] = {}
         # `x-expires` must not delete a queue whose messages are waiting to be dead-lettered.
         queues = (each for vhost in model.vhosts.values() for each in vhost.queues.values())
@@ -137,6 +139,7 @@ class Durability:
             timer.set(due)
         if unfinished:
             timers.start_backlog(now, expiries)
+        return {timer: delays[timer] for timer in unfinished}
 
     def require_fsync(self, policy: str) -> None:
         """Switch to the fsync policy `policy` if it is stronger than the current one. Thread-safe.

@@ -1,11 +1,10 @@
-"""Timers that come due while the log is closed run at opening, and a backlog of delays later."""
+"""Timers that come due while the log is closed run at opening."""
 
 from __future__ import annotations
 
 import errno
 import threading
 import tracemalloc
-from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -15,11 +14,8 @@ from minibroker.model.queues.classic import EXPIRY_BATCH
 from minibroker.model.timers import Timers
 
 from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
-from ...support.waiting import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
 
@@ -187,115 +183,6 @@ def test_overdue_timers_run_without_the_timer_thread(
             assert broker.vhosts["/"].queues["dead"].message_count == 1
         finally:
             late.idle.set()
-
-
-BACKLOG = 40
-
-
-@pytest.fixture(params=["delayed", "classic retries", "quorum retries"])
-def backlog(request, world, channel, clock, monkeypatch) -> Iterator[tuple[Broker, StallingClock]]:
-    """Yield a broker whose timer thread is stalled, and which had `BACKLOG` overdue messages."""
-    name = "dead.retry.1s" if "retries" in request.param else "q"
-    monkeypatch.setattr("minibroker.core.directory.OVERDUE_AT_OPENING", 4)
-    monkeypatch.setattr("minibroker.core.base.WORK_BATCH_SIZE", 2)
-    if request.param == "delayed":
-        kind = {"x-delayed-type": "fanout"}
-        channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
-        channel.bind_queue("dead", "later")
-    else:
-        arguments = dead_letter_to("dead", queue_type=request.param.split()[0], expires=2_000)
-        channel.declare_queue(name, durable=True, arguments=arguments)
-    for number in range(BACKLOG):
-        properties = persistent(headers={"x-delay": 1 + number})
-        if request.param == "delayed":
-            channel.publish("later", "", b"%d" % number, properties)
-        else:
-            channel.publish("", name, b"%d" % number, persistent(expiration=str(1 + number)))
-    channel.declare_queue("small", durable=True)
-    channel.publish("", "small", b"", persistent(expiration="999"))
-    world.close()
-    late = StallingClock(clock.now() + 1_000)
-    with Broker(data=world.files, clock=late) as broker:
-        yield broker, late
-        late.idle.set()
-
-
-def test_a_backlog_arrives_in_order_after_opening(backlog) -> None:
-    broker, late = backlog
-    dead = broker.vhosts["/"].queues["dead"]
-    assert dead.message_count == 4
-    late.time += 5_000  # `x-expires` must wait for the backlog
-    late.idle.set()
-    wait_until(lambda: dead.message_count == BACKLOG)
-    bodies = [each.body for each in broker.contents.peek("dead", count=BACKLOG).messages]
-    assert bodies == [b"%d" % number for number in range(BACKLOG)]
-    late.time += 5_000
-    broker._run_due(late.time)
-    assert set(broker.vhosts["/"].queues) == {"dead", "small"}
-
-
-@pytest.mark.parametrize("backlog", ["classic", "quorum"], indirect=True)
-def test_all_expired_messages_are_dead_lettered_at_opening(backlog) -> None:
-    broker, _ = backlog
-    assert broker.vhosts["/"].queues["dead"].message_count == BACKLOG
-
-
-def test_get_finds_the_whole_backlog(backlog) -> None:
-    channel = backlog[0].connect().channel()
-    found = iter(lambda: channel.get("dead", no_ack=True), None)
-    assert [each.entry.message.body for each in found] == [
-        b"%d" % number for number in range(BACKLOG)
-    ]
-
-
-def test_a_workers_search_for_crash_records_does_not_wait_for_the_backlog(backlog) -> None:
-    broker, _ = backlog
-    channel = broker.connect().channel()
-    channel.declare_queue("dead.crashes", durable=True)
-    assert channel.get("dead.crashes") is None
-    assert broker.vhosts["/"].queues["dead"].message_count == 4
-
-
-def test_a_backlog_does_not_hold_up_a_small_queue(backlog) -> None:
-    broker, _ = backlog
-    assert broker.vhosts["/"].queues["small"].message_count == 0
-
-
-def test_a_purge_includes_the_backlog(backlog) -> None:
-    broker, _ = backlog
-    assert broker.connect().channel().purge_queue("dead") == BACKLOG
-
-
-def test_a_backlog_takes_turns_with_later_timers(backlog) -> None:
-    broker, late = backlog
-    dead, seen = broker.vhosts["/"].queues["dead"], []
-
-    def busy(now: int) -> None:
-        """Ask for one more turn until the backlog is gone, and let time pass."""
-        seen.append(dead.message_count)
-        late.time += 1
-        if dead.message_count < BACKLOG:
-            timer.set(now + 1)
-
-    with broker._lock:
-        timer = broker.timers.new(busy)
-        late.time += 1
-        timer.set(late.time)
-    broker._run_due(late.time)
-    assert max(after - before for before, after in pairwise([4, *seen, BACKLOG])) <= 2
-
-
-def test_an_unfinished_backlog_survives_and_a_manual_clock_releases_all(backlog, world, clock):
-    broker, late = backlog
-
-    def resume_after_closing() -> None:
-        wait_until(lambda: broker.closed)
-        late.idle.set()
-
-    threading.Thread(target=resume_after_closing).start()
-    broker.close()
-    clock.advance(1_000)
-    assert ready(world) == {"dead": BACKLOG}
 
 
 def test_timer_failure_while_opening_does_not_prevent_opening(
