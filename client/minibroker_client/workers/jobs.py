@@ -17,7 +17,7 @@ from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import GRACE, POLL_INTERVAL, RETRY_INTERVAL, logger
 from .crashes import CrashRecords
 from .execution import Executor, Success
-from .failures import Failure
+from .failures import STOP_LAG, Failure
 from .handlers import Handler
 from .job import Job, requeue
 from .outcomes import REJECTIONS, Outcome
@@ -242,7 +242,22 @@ class Jobs:
         is_deliberate = failure.is_permanent or (failure.expected_as and job.message.reply_to)
         if is_deliberate or job.message.acknowledged or not job.queues.keeps_requeued:
             return False
-        return not self.stop.is_abandoned and await self.stop.may_have_caused(failure, started)
+        if self.stop.is_abandoned:
+            return False
+        if job.message.reply_to or (failure.stop_lag or 0) <= STOP_LAG:
+            return await self.stop.may_have_caused(failure, started, timeout=STOP_LAG)
+        # Only a job without a caller waits longer, and it does so without a slot.
+        timer = self._loop.call_later(STOP_LAG, self._park, job)
+        try:
+            return await self.stop.may_have_caused(failure, started)
+        finally:
+            timer.cancel()
+            self.scheduler.unpark(job)
+
+    def _park(self, job: Job) -> None:
+        """Let the next job have the slot of one that has run, but cannot be settled yet."""
+        self.scheduler.park(job)
+        self._sources[job.handler].exceed_prefetch()
 
     async def _requeue_interrupted(self, job: Job, failure: Failure) -> None:
         logger.warning(
@@ -292,8 +307,7 @@ class Jobs:
         def park_if_blocked() -> None:
             nonlocal timer
             if job.session.blocked is not None and len(self.scheduler.parked) < MAX_PARKED:
-                self.scheduler.park(job)
-                self._sources[job.handler].exceed_prefetch()
+                self._park(job)
             else:
                 timer = self._loop.call_later(POLL_INTERVAL, park_if_blocked)
 

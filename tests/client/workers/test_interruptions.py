@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client import DoNotRetry, Queue, RpcClient, Worker, aio
-from minibroker_client.workers import failures, stopping
+from minibroker_client import DoNotRetry, Queue, RemoteError, RpcClient, Worker, aio
+from minibroker_client.workers import failures, jobs, stopping
 
 from ...support.platforms import requires
 from ...support.servers.process import ServerProcess
@@ -83,6 +83,45 @@ def test_only_ctrl_c_waits_for_a_slow_main_loop(monkeypatch, status, is_excused)
 
     monkeypatch.setattr(stopping, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep}))
     assert asyncio.run(judge()) is is_excused
+
+
+def interrupted_unless_zero(status):
+    if status:
+        raise CalledProcessError(status, "convert")
+
+
+@pytest.mark.parametrize("kind", ["test broker", "memory", "file"])
+def test_interrupted_job_frees_its_slot_but_is_requeued_by_a_later_stop(
+    broker, tmp_path, monkeypatch, kind
+):
+    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    url = {"test broker": broker, "memory": f"memory://{tmp_path.name}", "file": tmp_path.as_uri()}
+    worker = Worker(url[kind])
+    worker.handler("jobs")(interrupted_unless_zero)
+    with RpcClient(url[kind]) as client:
+        with worker:
+            for _ in range(3):
+                client.send("jobs", 130)
+            for _ in range(3):
+                client.call("jobs", 0, timeout=TIMEOUT)
+        counts = client.job_counts("jobs")
+    assert (counts["ready"], counts["failed"]) == (3, 0)
+
+
+def test_interrupted_job_without_a_slot_fails_if_no_stop_follows(broker, serve, monkeypatch):
+    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    monkeypatch.setitem(failures.STOP_LAG_BY_STATUS, 130, 0.05)
+    serve(interrupted_unless_zero)
+    publish(broker, 130)
+    broker.assert_queue("jobs.dead", ready=1, within=TIMEOUT)
+    broker.assert_queue("jobs", ready=0, unacked=0, within=TIMEOUT)
+
+
+def test_interrupted_call_gets_its_error_without_the_long_wait(broker, serve, monkeypatch):
+    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    serve(interrupted_unless_zero)
+    with RpcClient(broker) as client, pytest.raises(RemoteError, match="status 130"):
+        client.call("jobs", 130, timeout=failures.CTRL_C_LAG / 2)
 
 
 def test_signal_does_not_excuse_a_later_run(broker, channel, monkeypatch, caplog):
