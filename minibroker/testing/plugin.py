@@ -353,10 +353,23 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         item.config.stash[SHARED].check_markers(item)
 
 
+def _report_handler_errors(report: Any) -> None:
+    """Add the exceptions of FastStream's handlers to a failure, and forget them after the test."""
+    errors = sys.modules.get("minibroker.testing.consumers.errors")
+    if errors is None or not errors.handler_errors:
+        return
+    if report.failed:
+        report.sections.append(("exceptions in handlers", "\n".join(errors.handler_errors)))
+    if report.when == "teardown":
+        errors.handler_errors.clear()
+
+
 @pytest.hookimpl(hookwrapper=True)  # `wrapper` requires pluggy 1.2
 def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, Any, None]:
     """Add a summary of the broker's activity to the report of a failed test."""
     outcome = yield
+    if not outcome.excinfo:
+        _report_handler_errors(outcome.get_result())
     # Without this module there is no test broker, only a project's own fixture of the same name.
     assertions = sys.modules.get("minibroker.testing.assertions")
     if call.when != "call" or assertions is None or outcome.excinfo or not IS_SUPPORTED:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Hashable, Mapping
 from functools import partial
 from typing import Any, Protocol, Self
 
-from ...common.advice import caller_location, warn_at, warn_user
+from ...common.advice import caller_location, warn_at
 from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
@@ -407,11 +407,8 @@ class ConsumerThread:
         self._run.collect_task_errors()
         errors = [each for each in (self.error, *self._state.unhandled) if each is not None]
         self.error, self._state.unhandled = None, []
-        warning, self._state.warning = self._state.warning, ""
         if errors:
             raise errors[0]
-        if warning:
-            warn_user(warning)
 
     def _interrupt(self, deadline: Deadline) -> None:
         """Cancel a coroutine. Disconnect a plain function, and end it if it consumes again."""

@@ -20,6 +20,19 @@ from ..libraries import (
 from ..patches.installer import Function, install
 from ..patches.origins import current_owner
 
+MAX_HANDLER_ERRORS, MAX_FRAMES = 3, 3
+handler_errors: list[str] = []
+"""The tracebacks for which a framework has rejected messages. The pytest plugin clears them."""
+
+
+def record_handler_error(consumer: str, error: Exception) -> None:
+    """Keep a handler's exception for the report of the current test, unless it is a repetition."""
+    if len(handler_errors) < MAX_HANDLER_ERRORS:
+        lines = traceback.format_exception(error, limit=-MAX_FRAMES)
+        text = f"A handler of consumer {consumer!r} raised:\n{''.join(lines)}"
+        if text not in handler_errors:
+            handler_errors.append(text)
+
 
 def watch_callback_logs(holder: object) -> None:
     """Pass each exception that is logged for a consumer's callback to that consumer.

@@ -33,7 +33,13 @@ from ..patches.origins import (
 )
 from ..waiting.deadline import Deadline
 from ..waiting.threads import running_loop
-from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
+from .errors import (
+    comes_from_client,
+    is_connection_error,
+    is_internal,
+    record_handler_error,
+    watch_callback_logs,
+)
 from .handoffs import Handoffs
 from .signals import ignore_signal_handlers
 
@@ -43,10 +49,6 @@ CANCEL_ROUNDS, CANCEL_TIMEOUT = 10, 0.1
 UNHANDLED_NOTE = (
     "A callback, task or thread of consumer {!r} did not handle this exception. If that is "
     "intended, pass expected_errors={} when you start the consumer."
-)
-HANDLER_WARNING = (
-    "a handler of consumer {!r} raised {!r}. If that is intended, pass expected_errors={} when you "
-    "start the consumer."
 )
 ACK_TIMEOUT = 2.0
 """Seconds to wait for an ack. A client may not send it before its handler returns."""
@@ -68,8 +70,6 @@ class ConsumerState:
     is_stopping: bool = False
     unhandled: list[BaseException] = field(default_factory=list)
     """The first exception that a callback, task or thread did not handle, if any."""
-    warning: str = ""
-    """The warning about the first exception for which a framework has rejected a message."""
 
     @property
     def is_disrupted(self) -> bool:
@@ -186,10 +186,9 @@ class ConsumerRun:
         self._record(error, self.consumer.is_disrupted)
 
     def on_handler_error(self, error: Exception) -> None:
-        """Record a warning. It is no failure, because correct tests raise to reject a message."""
-        consumer = self.consumer
-        if not consumer.warning and not self._is_expected(error, consumer.is_disrupted):
-            consumer.warning = HANDLER_WARNING.format(consumer.name, error, type(error).__name__)
+        """Keep an exception for the report. Raising is the ordinary way to reject a message."""
+        if not self._is_expected(error, self.consumer.is_disrupted):
+            record_handler_error(self.consumer.name, error)
 
     def _record(self, error: BaseException, is_disrupted: bool) -> None:
         if not self.consumer.unhandled and not self._is_expected(error, is_disrupted):
