@@ -16,7 +16,7 @@ from ..support.releases import MANUAL, RELEASES, archive_of
 from .public_tests import PublicTests
 
 OMITTED = "bench", "checks", "docs", "external", "fuzz", "interop", "support", "tools"
-"""These test folders check tools, test helpers or the release's own files, or run in `test_manuals`."""
+"""These folders test tools, helpers or the release's own files, or run in `test_manuals`."""
 TIMEOUT = 1800
 
 

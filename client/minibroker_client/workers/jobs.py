@@ -245,7 +245,7 @@ class Jobs:
         if self.stop.is_abandoned:
             return False
         if job.message.reply_to or (failure.stop_lag or 0) <= STOP_LAG:
-            return await self.stop.may_have_caused(failure, started, timeout=STOP_LAG)
+            return await self.stop.may_have_caused(failure, started, limit=STOP_LAG)
         # Only a job without a caller waits longer, and it does so without a slot.
         timer = self._loop.call_later(STOP_LAG, self._park, job)
         try:

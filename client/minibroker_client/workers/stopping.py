@@ -33,11 +33,11 @@ class Stop:
         """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
         self._first_interruption = inf
 
-    async def may_have_caused(self, failure: Failure, started: float, timeout: float = inf) -> bool:
+    async def may_have_caused(self, failure: Failure, started: float, limit: float = inf) -> bool:
         """Return whether a stop explains a failure. The failure can arrive first, so this waits."""
         now = asyncio.get_running_loop().time()
         lag = failure.stop_lag or min(now - started, SIGNAL_LAG)  # quick failures stay quick
-        lag = min(lag, timeout)
+        lag = min(lag, limit)
         while lag > SHORTEST_PROGRAM and not (self._is_ending() or self.requested.is_set()):
             await asyncio.sleep(min(lag, POLL_INTERVAL))
             lag -= POLL_INTERVAL
