@@ -324,9 +324,13 @@ class Connection:
         Raises:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
             RecoverableConnectionError: The connection was closed, before or during the call.
+            ConsumerCancelled: The broker has cancelled the connection's last consumer, which has no
+                `on_cancel`. This is raised once, and not if this connection deleted the queue.
             OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.
         """
         lifecycle = self._engine.lifecycle
+        if lifecycle.lost_consumer is not None:
+            lifecycle.report_lost_consumer()
         transport = lifecycle.transport
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
@@ -342,6 +346,8 @@ class Connection:
             if is_open(transport or lifecycle.transport) or lifecycle.closed or not engine.recovers:
                 raise
             engine.recover_and_drain(lifecycle, error, timeout)
+        if lifecycle.lost_consumer is not None:
+            lifecycle.report_lost_consumer()
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.

@@ -88,6 +88,8 @@ class Consumer:
     prefetch_count: int | None = None
 
     _tags = count(1)  # Shared by all instances, so that tags are unique on a shared channel.
+    _ends_quietly = False
+    """Whether a `SimpleQueue` owns the consumer, and restarts it if the broker cancels it."""
 
     @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -229,6 +231,8 @@ class Consumer:
             arguments=arguments or queue.consumer_arguments,
         )
         self._active[queue.name] = tag, no_ack
+        if self._ends_quietly and (started := self.channel._lifecycle.consumers.active.get(tag)):
+            started.ends_quietly = True
         return tag
 
     def _start_prefetching(

@@ -43,6 +43,7 @@ __all__ = [
     "ConnectionForced",
     "ConnectionLimitExceeded",
     "ConnectionLost",
+    "ConsumerCancelled",
     "ContentDisallowed",
     "ContentTooLarge",
     "DecodeError",
@@ -465,6 +466,13 @@ class IrrecoverableConnectionError(ConnectionException):
 
 class ConnectionLost(RecoverableConnectionError):
     """The connection broke, or was closed locally, without a reply code."""
+
+
+class ConsumerCancelled(RecoverableConnectionError):
+    """The broker cancelled the connection's last consumer, usually because its queue was deleted.
+
+    The connection is still open. To continue, call the consumer's `declare` and `consume`.
+    """
 
 
 class InconsistencyError(ConnectionException):

@@ -15,7 +15,7 @@ from .channel import Channel
 from .common import ignore_errors
 from .connection import Connection
 from .consumer import Consumer
-from .exceptions import ConnectionLost, OperationalError
+from .exceptions import ConnectionLost, ConsumerCancelled, OperationalError
 from .message import Message
 from .producer import Producer
 from .protocol.deadlines import ReplyDeadline
@@ -141,8 +141,8 @@ class ConsumerMixin:
     def run(self, _tokens: float = 1, **kwargs: Any) -> None:
         """Consume until `should_stop` is true.
 
-        After a connection or channel error, log a warning and start again, at the rate that
-        `restart_limit` allows.
+        After a connection or channel error, or if the broker cancels one of the consumers, log a
+        warning and start again, at the rate that `restart_limit` allows.
 
         Args:
             _tokens: The number of `restart_limit` tokens that each start uses.
@@ -157,6 +157,8 @@ class ConsumerMixin:
             try:
                 for _ in self.consume(limit=None, **kwargs):
                     pass
+            except ConsumerCancelled:
+                logger.warning("A consumer was cancelled by the broker, starting again")
             except errors:
                 logger.warning("Connection to broker lost, trying again", exc_info=True)
 
@@ -181,6 +183,7 @@ class ConsumerMixin:
 
         Raises:
             TimeoutError: No event arrived for `timeout` seconds.
+            ConsumerCancelled: The broker has cancelled one of the consumers.
         """
         elapsed = 0.0
         with ExitStack() as closing, self.consumer_context(**kwargs) as (connection, _, _):
@@ -304,6 +307,8 @@ class ConsumerProducerMixin(ConsumerMixin):
 
 def _drain(connection: Connection, timeout: float) -> None:
     """Handle one event. Raise a connection error only if the mixin must replace the connection."""
+    lifecycle = connection._engine.lifecycle
+    lifecycle.requires_all_consumers = True
     try:
         connection.drain_events(timeout=timeout)
     except OperationalError as error:
@@ -311,3 +316,5 @@ def _drain(connection: Connection, timeout: float) -> None:
             raise
         # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
         raise ConnectionLost(str(error)) from error
+    finally:
+        lifecycle.requires_all_consumers = False

@@ -90,6 +90,7 @@ class SimpleBase:
                 message.requeue()
 
         consumer.register_callback(receive)
+        consumer._ends_quietly = True
 
     def __del__(self) -> None:
         """Close the queue object, because its prefetched messages can no longer be read."""

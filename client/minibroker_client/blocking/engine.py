@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, cast
 from minibroker.common import forks
 
 from ..channel import Channel
-from ..exceptions import ConnectionLost, InternalError, OperationalError
+from ..exceptions import ConnectionLost, ConsumerCancelled, InternalError, OperationalError
 from ..lifecycle.connection import ConnectionLifecycle, ConnectionState
+from ..lifecycle.consumers import StartedConsumer
 from ..lifecycle.policy import BLOCKING
 from ..lifecycle.reconnect import (
     MIN_ATTEMPT_TIMEOUT,
@@ -43,6 +44,23 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
     """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
 
     watcher: Watcher | None = None
+    lost_consumer: StartedConsumer | None = None
+    """The latest consumer that the broker has ended, until `drain_events` has checked it."""
+    requires_all_consumers = False
+    """Whether the loss of any consumer is an error, as it is for a `ConsumerMixin`."""
+
+    def on_consumer_lost(self, consumer: StartedConsumer) -> None:
+        """Record the end of a consumer for `report_lost_consumer`."""
+        self.lost_consumer = consumer
+
+    def report_lost_consumer(self) -> None:
+        """Raise `ConsumerCancelled` once, if the application would otherwise wait in vain."""
+        lost, self.lost_consumer = self.lost_consumer, None
+        if lost and (self.requires_all_consumers or (lost.was_cancelled and not self.consumers())):
+            raise ConsumerCancelled(
+                f"the broker cancelled the consumer of queue {lost.queue!r}, which may have been "
+                "deleted. Declare the queue and start the consumer again"
+            )
 
     def set_watcher(self, watcher: Watcher | None) -> None:
         """Register the connection's watcher, or remove it."""

@@ -208,6 +208,7 @@ class Puller:
         consumer = lifecycle.new_consumer(
             queue.name, callback, self._auto_ack, False, queue.consumer_arguments, ONE_AT_A_TIME
         )
+        consumer.ends_quietly = True
         lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
         try:
             self._start(raw, consumer, tag)

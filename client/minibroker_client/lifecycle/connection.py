@@ -16,6 +16,7 @@ from weakref import WeakSet
 
 from ..exceptions import ConnectionLost, RecoverableConnectionError
 from .channel import ChannelLifecycle, ChannelState
+from .consumers import StartedConsumer
 from .policy import RecoveryPolicy
 from .recovery import restore_topology
 from .steps import TRANSPORT_ERRORS, ConnectionIO, resolve
@@ -213,9 +214,16 @@ class ConnectionLifecycle(Generic[T]):
         """Stop restoring a channel."""
         self._channels.discard(channel)
 
+    def consumers(self) -> list[StartedConsumer]:
+        """Return the consumers of all channels, including those that wait for their queues."""
+        return [each for channel in self.channels() for each in channel.consumers.all()]
+
     def is_consumed(self, queue: str) -> bool:
         """Return whether any channel has a consumer of a queue. This scans all consumers."""
-        return any(channel.consumers.includes(queue) for channel in self.channels())
+        return any(each.queue == queue for each in self.consumers())
+
+    def on_consumer_lost(self, consumer: StartedConsumer) -> None:
+        """Record the unreported end of a consumer. Only the blocking client acts on that."""
 
     def on_consumers_interrupted(self) -> None:
         """Record that an error has closed a channel whose consumers are to be restarted."""

@@ -65,6 +65,8 @@ class StartedConsumer:
     """Whether declaring the queue has just failed because its cluster node is down."""
     was_cancelled: bool = False
     """Whether the broker has cancelled the consumer, so that it must not recreate its queue."""
+    ends_quietly: bool = False
+    """Whether its end is no error: a `SimpleQueue` restarts it, or the client deleted its queue."""
 
     @property
     def limit(self) -> int:
@@ -119,6 +121,9 @@ class ConsumerScope(Protocol):
         """Return whether any channel of the connection has a consumer of a queue."""
         ...
 
+    def on_consumer_lost(self, consumer: StartedConsumer) -> None:
+        """Record that the broker has ended a consumer, and that no callback reports this."""
+
 
 class Consumers:
     """The consumers of one channel. Each is in one of `active`, `paused` and `missing`, by tag."""
@@ -144,10 +149,9 @@ class Consumers:
     def __contains__(self, tag: str) -> bool:
         return tag in self.missing or tag in self.paused or tag in self.active
 
-    def includes(self, queue: str) -> bool:
-        """Return whether any of the consumers reads from a queue."""
-        groups = self.active, self.paused, self.missing
-        return any(each.queue == queue for group in groups for each in list(group.values()))
+    def all(self) -> list[StartedConsumer]:
+        """Return the active, paused and missing consumers."""
+        return [*self.active.values(), *self.paused.values(), *self.missing.values()]
 
     # -- Ending
 
@@ -219,7 +223,8 @@ class Consumers:
 
     def on_cancelled(self, tag: str) -> None:
         """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
-        consumer = self.active.get(tag)
+        if (consumer := self.active.get(tag)) is not None:
+            consumer.was_cancelled = True
         self.drop(tag)
         callback = self.cancel_callbacks.pop(tag, None)
         if callback is not None:
@@ -235,6 +240,8 @@ class Consumers:
         consumer = self.active.pop(tag, None) or self.missing.pop(tag, None)
         if consumer is not None:
             self._scope.topology.forget_queue(consumer.queue)
+            if not (consumer.ends_quietly or tag in self.cancel_callbacks):
+                self._scope.on_consumer_lost(consumer)
         self._on_queue_gone(tag)
 
     def notify_dropped(self) -> None:
