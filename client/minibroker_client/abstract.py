@@ -36,7 +36,7 @@ class Object:
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:
         """Return the attributes as a dict. With `recurse`, convert nested objects as well."""
-        return {name: _as_dict_value(getattr(self, name), recurse) for name, _ in self.attrs}
+        return {name: as_dict_value(getattr(self, name), recurse) for name, _ in self.attrs}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (type(self), self.as_dict())
@@ -136,7 +136,7 @@ class Entity:
         Returns:
             The attributes listed in `attrs`, by name.
         """
-        return {name: _as_dict_value(getattr(self, name), recurse) for name in self.attrs}
+        return {name: as_dict_value(getattr(self, name), recurse) for name in self.attrs}
 
     def __getstate__(self) -> dict[str, Any]:
         state = self.__dict__.copy()
@@ -163,10 +163,11 @@ MaybeChannelBound = Entity
 """Kombu's name for `Entity`."""
 
 
-def _as_dict_value(value: Any, recurse: bool) -> Any:
+def as_dict_value(value: Any, recurse: bool) -> Any:
+    """Return an attribute's value for `as_dict`."""
     if not recurse:
         return value
     if isinstance(value, (list, tuple)):
-        return [_as_dict_value(item, recurse) for item in value]
+        return [as_dict_value(item, recurse) for item in value]
     inner = getattr(value, "as_dict", None)
     return value if inner is None else inner(recurse=True)

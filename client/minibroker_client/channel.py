@@ -970,14 +970,15 @@ class Channel:
         return self.delete_queue(queue, if_unused, if_empty)
 
     def prepare_queue_arguments(
-        self, arguments: Mapping[str, Any] | None, **options: float | None
+        self, arguments: Mapping[str, Any] | None, **options: float | str | None
     ) -> dict[str, Any]:
         """Convert Kombu-style queue options to `x-` arguments.
 
         Args:
             arguments: Raw queue arguments to start from.
-            **options: `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes`
-                and `max_priority`. `None` values are skipped.
+            **options: `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes`,
+                `max_priority`, `dead_letter_exchange` and `dead_letter_routing_key`. `None` values
+                are skipped.
 
         Returns:
             A new dict with the raw arguments and the converted options.

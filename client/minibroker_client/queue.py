@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from .abstract import Entity
+from .abstract import Entity, as_dict_value
 from .channel import Channel
 from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
@@ -52,6 +52,9 @@ class Queue(Entity):
         max_length: The maximum number of ready messages.
         max_length_bytes: The maximum total size of the bodies of ready messages.
         max_priority: The highest priority that the queue supports.
+        dead_letter_exchange: The exchange that receives rejected and expired messages, or its
+            name. An `Exchange` is declared with the queue. `""` is the default exchange.
+        dead_letter_routing_key: The routing key of dead letters. By default, they keep their own.
     """
 
     ContentDisallowed = ContentDisallowed
@@ -78,6 +81,8 @@ class Queue(Entity):
     max_length: int | None = None
     max_length_bytes: int | None = None
     max_priority: int | None = None
+    dead_letter_exchange: Exchange | str | None = None
+    dead_letter_routing_key: str | None = None
 
     @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature, its keyword arguments spelled out
@@ -103,6 +108,8 @@ class Queue(Entity):
         max_length: int | None = None,
         max_length_bytes: int | None = None,
         max_priority: int | None = None,
+        dead_letter_exchange: Exchange | str | None = None,
+        dead_letter_routing_key: str | None = None,
     ) -> None:
         given = {
             "name": name or None, "routing_key": routing_key or None, "durable": durable,
@@ -111,6 +118,8 @@ class Queue(Entity):
             "binding_arguments": binding_arguments, "consumer_arguments": consumer_arguments,
             "expires": expires, "message_ttl": message_ttl, "max_length": max_length,
             "max_length_bytes": max_length_bytes, "max_priority": max_priority,
+            "dead_letter_exchange": dead_letter_exchange,
+            "dead_letter_routing_key": dead_letter_routing_key,
         }  # fmt: skip
         self.__dict__.update((key, value) for key, value in given.items() if value is not None)
         self.bindings = list(bindings or ())
@@ -155,6 +164,8 @@ class Queue(Entity):
         target = channel or self.channel
         if self.exchange is not None:
             self.exchange.declare(channel=target)
+        if isinstance(self.dead_letter_exchange, Exchange):
+            self.dead_letter_exchange.declare(channel=target)
         self.queue_declare(channel=target)
         if self.exchange is not None and self.exchange.name:
             self.queue_bind(channel=target)
@@ -197,6 +208,8 @@ class Queue(Entity):
 
     def _arguments(self) -> dict[str, Any] | None:
         options = {name: getattr(self, name) for name in SETTINGS}
+        if isinstance(self.dead_letter_exchange, Exchange):
+            options["dead_letter_exchange"] = self.dead_letter_exchange.name
         return to_rabbitmq_queue_arguments(self.queue_arguments, **options) or None
 
     def queue_bind(self, nowait: bool = False, channel: Channel | None = None) -> None:
@@ -401,6 +414,21 @@ class Queue(Entity):
         )
         key = options.pop("routing_key", None)
         return cls(queue, exchange, options.pop("binding_key", None) or key or "", **options)
+
+    def as_dict(self, recurse: bool = False) -> dict[str, Any]:
+        """Convert the queue to a dict.
+
+        Args:
+            recurse: Also convert nested exchanges and bindings.
+
+        Returns:
+            The attributes listed in `attrs`, by name, and the dead-letter options that are set.
+        """
+        values = super().as_dict(recurse)
+        for name in ("dead_letter_exchange", "dead_letter_routing_key"):
+            if (value := getattr(self, name)) is not None:
+                values[name] = as_dict_value(value, recurse)
+        return values
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Queue):

@@ -30,7 +30,7 @@ EXCHANGE_KEYWORDS = {
 QUEUE_KEYWORDS = {
     "queue_arguments", "binding_arguments", "consumer_arguments", "durable", "exclusive",
     "auto_delete", "no_ack", "alias", "no_declare", "expires", "message_ttl", "max_length",
-    "max_length_bytes", "max_priority",
+    "max_length_bytes", "max_priority", "dead_letter_exchange", "dead_letter_routing_key",
 }  # fmt: skip
 # Parameters that only old brokers and Kombu's other transports need.
 CONNECTION_OMITTED = {"insist", "uri_prefix", "credential_provider"}

@@ -71,6 +71,45 @@ def test_times_are_seconds_and_become_milliseconds(channel: Channel) -> None:
     )  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("exchange", "key", "route"),
+    [
+        (Exchange("dead", "fanout"), None, ("dead", "q")),
+        ("dead", "why", ("dead", "why")),
+        ("dead", "", ("dead", "")),
+        ("", "failed", ("", "failed")),
+    ],
+)
+def test_a_rejected_message_follows_the_dead_letter_options(channel, exchange, key, route):
+    failed = Queue("failed", Exchange("dead", "fanout"))(channel)
+    queue = Queue("q", dead_letter_exchange=exchange, dead_letter_routing_key=key)(channel)
+    failed.declare()
+    queue.declare()
+    channel.publish("", "q", b"")
+    queue.get().reject()
+    info = failed.get().delivery_info
+    assert (info["exchange"], info["routing_key"]) == route
+
+
+def test_a_dead_letter_exchange_is_declared_unless_it_is_given_by_name(channel):
+    Queue("one", dead_letter_exchange=Exchange("object", "topic"))(channel).declare()
+    Queue("two", dead_letter_exchange="name")(channel).declare()
+    channel.declare_exchange("object", passive=True)
+    with pytest.raises(NotFound):
+        channel.declare_exchange("name", passive=True)
+
+
+def test_a_queue_is_not_a_dead_letter_exchange(channel):
+    with pytest.raises(TypeError, match="expected the name of an exchange"):
+        Queue("q", dead_letter_exchange=Queue("failed"))(channel).declare()
+
+
+def test_as_dict_has_only_the_dead_letter_options_that_are_set():
+    values = Queue("q", dead_letter_exchange=Exchange("dead")).as_dict(recurse=True)
+    assert values["dead_letter_exchange"]["name"] == "dead"
+    assert "dead_letter_routing_key" not in values
+
+
 def test_an_exclusive_queue_is_auto_delete(broker: Broker, channel: Channel) -> None:
     queue = Queue("q", exclusive=True)
     assert queue.auto_delete

@@ -17,23 +17,31 @@ def milliseconds(seconds: float | timedelta) -> int:
         raise TypeError(f"expected a number of seconds or a timedelta, got {seconds!r}") from None
 
 
-SETTINGS: dict[str, tuple[str, Callable[[float], int]]] = {
+def _name(value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"expected the name of an exchange or a routing key, got {value!r}")
+    return value
+
+
+SETTINGS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "expires": ("x-expires", milliseconds),
     "message_ttl": ("x-message-ttl", milliseconds),
     "max_length": ("x-max-length", int),
     "max_length_bytes": ("x-max-length-bytes", int),
     "max_priority": ("x-max-priority", int),
+    "dead_letter_exchange": ("x-dead-letter-exchange", _name),
+    "dead_letter_routing_key": ("x-dead-letter-routing-key", _name),
 }
 """The argument name and the value converter for each queue option."""
 
 
 def to_rabbitmq_queue_arguments(
-    arguments: Mapping[str, Any] | None, **options: float | None
+    arguments: Mapping[str, Any] | None, **options: object
 ) -> dict[str, Any]:
     """Return a copy of `arguments` with Kombu-style options added as `x-` arguments.
 
-    The options are `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes` and
-    `max_priority`. `None` values are skipped.
+    The options are `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes`,
+    `max_priority`, `dead_letter_exchange` and `dead_letter_routing_key`. `None` values are skipped.
 
     Raises:
         TypeError: An option is unknown.
