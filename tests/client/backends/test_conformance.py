@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from minibroker_client import Queue
+from minibroker_client import Exchange, Queue
 from minibroker_client.backends.core.driver import Refused
 from minibroker_client.backends.core.expiry import sweep
 from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
@@ -148,6 +148,34 @@ def test_the_expiry_sweep_does_not_count_as_a_delivery(backend):
     message = backend.get(jobs)
     assert not message.delivery_info["redelivered"]
     assert "x-delivery-count" not in message.headers
+
+
+@pytest.mark.parametrize("reason", ["rejected", "expired"])
+def test_a_dead_letter_keeps_its_cc_keys(backend, reason):
+    connection = backend.connect()
+    audit = declared(connection, "audit", Exchange("dead"), routing_key="copy")
+    jobs = declared(connection, "jobs", dead_letter_exchange="dead")
+    options = {"headers": {"CC": ["copy"]}, "expiration": 0 if reason == "expired" else None}
+    connection.Producer().publish("job", routing_key="jobs", **options)
+    if reason == "rejected":
+        backend.get(jobs).reject()
+    else:
+        assert backend.get(jobs) is None
+    (death,) = backend.get(audit).headers["x-death"]
+    assert (death["reason"], death["routing-keys"]) == (reason, ["jobs", "copy"])
+
+
+def test_a_dead_letter_routing_key_replaces_the_cc_keys_for_good(backend):
+    connection = backend.connect()
+    audit = declared(connection, "audit", Exchange("last"), routing_key="copy")
+    parked = declared(connection, "parked", Exchange("last"), routing_key="dead")
+    dead = declared(connection, "dead", dead_letter_exchange="last")
+    jobs = declared(connection, "jobs", queue_arguments=DEAD)
+    connection.Producer().publish("job", routing_key="jobs", headers={"CC": ["copy"]})
+    backend.get(jobs).reject()
+    backend.get(dead).reject()
+    assert backend.get(parked).headers["CC"] == ["copy"]
+    assert audit.get() is None
 
 
 @pytest.mark.parametrize(("refusals", "found_in"), [(1, "dead"), (2, "jobs")])

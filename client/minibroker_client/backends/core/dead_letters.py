@@ -1,4 +1,4 @@
-"""Dead letters that the backend rejects.
+"""The routing keys of a backend's dead letters, and dead letters that the backend rejects.
 
 A dead letter is stored before its source message is deleted. If the backend rejects it, the client
 tries again without the headers that dead-lettering added, because they can make a message too
@@ -12,7 +12,10 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from minibroker.model.message import Message
+from minibroker.errors import PreconditionFailed
+from minibroker.model.dead_letter import read_deaths
+from minibroker.model.message import ExtendedMessage, Message, parse_cc_bcc
+from minibroker.model.vhost import VHost
 
 from .calls import DriverCalls
 from .driver import Leased, Outgoing, Refused
@@ -31,6 +34,27 @@ class PendingDeadLetter(NamedTuple):
     reason: str
     puts: Sequence[Outgoing]
     """One record for each target queue."""
+
+
+def with_cc_keys(message: Message, vhost: VHost) -> Message:
+    """Restore a stored message's additional routing keys, of which only the `CC` header is left."""
+    try:
+        keys, _ = parse_cc_bcc(message.headers)
+    except PreconditionFailed:  # another program has written the header
+        return message
+    if not keys or _has_replaced_keys(message, vhost):
+        return message
+    fields = message.exchange, message.routing_key, message.properties, message.body
+    return ExtendedMessage(*fields, extra_keys=keys)
+
+
+def _has_replaced_keys(message: Message, vhost: VHost) -> bool:
+    """Return whether `x-dead-letter-routing-key` has applied, which leaves the header in place."""
+    deaths = read_deaths(message.headers.get("x-death"))
+    passed = [vhost.queues[each.queue].settings for each in deaths if each.queue in vhost.queues]
+    # A publisher may have copied `x-death` into a new message.
+    is_dead_letter = bool(passed) and passed[0].dead_letter_exchange == message.exchange
+    return is_dead_letter and any(each.dead_letter_routing_key is not None for each in passed)
 
 
 def handle_refusals(

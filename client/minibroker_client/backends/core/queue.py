@@ -16,7 +16,7 @@ from minibroker.model.queues import Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
 
 from ...transport.base import UnknownCount
-from .dead_letters import PendingDeadLetter
+from .dead_letters import PendingDeadLetter, with_cc_keys
 from .driver import MAX_PREFETCH_BYTES, JobOutput, SupportsEmptyCheck, SupportsForget
 from .priority_levels import level_names
 from .stored_queue import RemoteEntry, StoredQueue
@@ -213,7 +213,7 @@ class RemoteQueue(StoredQueue):
     def original_message(self, entry: Entry) -> Message:
         """Return the message as published, without the delivery count header added on delivery."""
         assert isinstance(entry, RemoteEntry)
-        return entry.lease.message
+        return with_cc_keys(entry.lease.message, self.vhost)
 
     def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer. After the last one, requeue all undelivered entries."""
