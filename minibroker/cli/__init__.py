@@ -69,6 +69,7 @@ LATER_OPTIONS = {
         },
         _SHARED_LATER_OPTIONS, _STOMP_OPTIONS, {"--web-ui"},
     ],
+    "minibroker bridge": [{"--no-declare"}],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],
     "minibroker peek": [{"--from", "--until"}],
 }  # fmt: skip

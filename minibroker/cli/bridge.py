@@ -32,7 +32,8 @@ _DESCRIPTION = (
     "file:///directory, minibroker://, amqp:// and so on. TLS certificates go in the URL, "
     "which must then be quoted: "
     "amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key. In a "
-    "file:// directory, a missing queue, exchange or binding is declared automatically."
+    "file:// directory, a missing queue, exchange or binding is declared automatically, "
+    "unless you pass --no-declare."
 )
 _EPILOG = (
     "On a terminal, progress is shown in a status line. Otherwise each busy link is logged "
@@ -58,8 +59,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "queue and the exchange if they are missing (can be repeated)",
     )  # fmt: skip
     add(
-        "--declare", action="store_true", default=None,
-        help="declare missing queues and exchanges on both brokers (always done for file://)",
+        "--declare", action=argparse.BooleanOptionalAction,
+        help="declare missing queues and exchanges on both brokers, or wait until an application "
+        "has declared them (default: declare them only in file:// directories)",
     )  # fmt: skip
     add("--name", metavar="NAME", help="link name, used in logs and in the loop-prevention header")
     add("--rate", type=float, metavar="N", help="forward at most N messages per second")

@@ -17,7 +17,7 @@ from minibroker import Broker
 from minibroker.cli import main
 from minibroker.cli.bridge import Progress
 from minibroker.wire.amqp.spec import ConfirmSelect, ExchangeDeclare, QueueDeclare
-from minibroker_client import Connection
+from minibroker_client import Connection, Queue
 from minibroker_client.bridge import Health
 from minibroker_client.exceptions import NotFound
 
@@ -260,6 +260,18 @@ def test_one_command_sets_up_a_new_data_directory(
         raw.publish("readings", "a.x", b"1", raw.properties({}))
         raw.publish("readings", "b", b"2", raw.properties({}))
         assert raw.call(QueueDeclare("out", durable=True)).message_count == 2
+
+
+@pytest.mark.integration
+def test_no_declare_waits_for_the_queue_of_the_application(tmp_path, server_url, bridge):
+    url = f"file://{tmp_path}/spool?shared=true"
+    to = ["--to", server_url, "--exchange", "", "--routing-key", "out"]
+    with Connection(url) as application:
+        application.connect()
+        process = bridge("--from", url, "--queue", "q", *to, "--no-declare")
+        assert any("no queue 'q'" in line for line in process.stderr)
+        application.Producer().publish(b"1", routing_key="q", declare=[Queue("q", message_ttl=60)])
+        assert [bytes(each.body) for each in received(server_url, 1)] == [b"1"]
 
 
 @pytest.mark.integration

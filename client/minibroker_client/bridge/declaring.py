@@ -39,14 +39,29 @@ def declare(connection: TransportConnection, link: BridgeLink, side: str) -> Non
     enabled = side in sides_to_declare(link)
     if side == "to" and enabled:
         _declare_target(connection, link)
-    elif side == "from" and (enabled or link.bindings):
-        _ensure_queue(connection, link.queue, link.queue_arguments or {})
+    elif side == "from" and (enabled or link.bindings or link.queue_arguments is not None):
+        if _ensure_queue(connection, link.queue, link.queue_arguments or {}):
+            _warn_of_new_source_queue(link)
         for exchange, keys in link.bindings.items():
             _ensure_exchange(connection, exchange)
             channel = connection.channel(Listener())
             for key in [keys] if isinstance(keys, str) else keys:
                 channel.call(QueueBind(link.queue, exchange, key))
             channel.close()
+
+
+def _warn_of_new_source_queue(link: BridgeLink) -> None:
+    advice = (
+        ""
+        if link.bindings or link.queue_arguments
+        else ". Check its name. If your application declares it, use --no-declare (declare = false)"
+    )
+    logger.warning(
+        "bridge %s: the source queue %r did not exist, so the bridge has created it%s",
+        link.name,
+        link.queue,
+        advice,
+    )
 
 
 def may_be_delayed_exchange(connection: TransportConnection, exchange: str, link_name: str) -> bool:
@@ -81,9 +96,9 @@ def _declare_target(connection: TransportConnection, link: BridgeLink) -> None:
 
 def _ensure_queue(
     connection: TransportConnection, name: str, arguments: Mapping[str, object]
-) -> None:
+) -> bool:
     declaration = QueueDeclare(name, durable=True, arguments=to_field_table(arguments))
-    _declare_if_missing(connection, QueueDeclare(name, passive=True), declaration)
+    return _declare_if_missing(connection, QueueDeclare(name, passive=True), declaration)
 
 
 def _ensure_exchange(connection: TransportConnection, name: str) -> None:
@@ -93,11 +108,13 @@ def _ensure_exchange(connection: TransportConnection, name: str) -> None:
 
 def _declare_if_missing(
     connection: TransportConnection, passive: MethodRecord, declaration: MethodRecord
-) -> None:
-    channel = connection.channel(Listener())
+) -> bool:
+    """Return whether the queue or exchange was missing."""
+    channel, was_missing = connection.channel(Listener()), False
     try:
         channel.call(passive)
     except NotFound:  # the error has closed the channel
-        channel = connection.channel(Listener())
+        channel, was_missing = connection.channel(Listener()), True
         channel.call(declaration)
     channel.close()
+    return was_missing

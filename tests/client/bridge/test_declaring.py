@@ -66,6 +66,13 @@ def test_the_target_exchange_is_declared_unless_it_exists(far: BrokerEnd, link: 
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
 
+@pytest.mark.parametrize(("queue", "warnings"), [("qq", 1), ("q", 0)])
+def test_creating_the_source_queue_logs_a_warning(link, caplog, queue, warnings):
+    with Bridge(link(queue=queue, declare=True)) as bridge:
+        wait_until(lambda: bridge.health()["up"].lag == 0)
+    assert caplog.text.count(f"the source queue {queue!r} did not exist") == warnings
+
+
 def test_nothing_is_declared_by_default(far: BrokerEnd, link: MakeLink) -> None:
     with Bridge(link(exchange="none")) as bridge:
         wait_until(lambda: bridge.health()["up"].state == "retrying")
