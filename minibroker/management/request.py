@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import TypeAlias
 from urllib.parse import parse_qsl
 
+from ..common.advice import list_choices
 from ..common.json_size import parse_json
 from ..core.broker import CoreBroker
 from ..errors import NotAllowed
@@ -86,6 +87,21 @@ class ApiRequest:
         if found is not None and not isinstance(found, dict):
             raise bad_request("not_json")
         return JsonObject(found or {})
+
+    def check_selection(self, selecting: tuple[str, ...], others: tuple[str, ...] = ()) -> None:
+        """Reject a mistake that would make an action apply to more messages than intended.
+
+        An unknown field is ignored if the body has one of the fields that select messages.
+        """
+        fields, known = self.body.fields, (*others, *selecting)
+        if any(fields.get(name) is not None for name in selecting):
+            return
+        for name in fields:
+            if name not in known:
+                raise bad_request(f"unknown field {name!r:.100}{list_choices(name[:100], known)}")
+        for name in selecting:
+            if name in self.query:
+                raise bad_request(f"{name} belongs in the JSON body, not in the query string")
 
     def query_flag(self, name: str) -> bool:
         """Return whether the query contains `name=true`."""

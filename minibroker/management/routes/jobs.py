@@ -30,12 +30,14 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
 
 
 def _change_job(operation: Operation, done: str, request: ApiRequest) -> object:
+    request.check_selection(("message_id",))
     request.body.ensure_keys("message_id")
     change = JobRequest(operation, request.names["queue"], request.body.text("message_id"))
     return {done: bool(_perform(request, change))}
 
 
 def _purge_jobs(request: ApiRequest) -> object:
+    request.check_selection(("state",))
     states = parse_states(request.body.fields.get("state"), WAITING)
     return {"count": _perform(request, JobRequest("purge", request.names["queue"], states=states))}
 

@@ -39,6 +39,8 @@ MAX_GET, MAX_GET_BYTES = 100_000, 256 << 20
 SETTLE_BATCH = 1000
 """The number of messages that `get` settles at a time, under the broker's lock."""
 INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
+SELECTION_FIELDS = ("numbers", "limit")
+TARGET_FIELDS = ("to", "exchange", "routing_key")
 DURATION_FIELDS = ("expires_in", "due_in", "age")
 """Durations in milliseconds, which only some messages have."""
 ACK_MODES: dict[str, Callable[[Channel, int], None]] = {
@@ -253,7 +255,8 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
 
 def _source_and_target(request: ApiRequest) -> tuple[str, dict[str, Any]]:
     queue = request.queue().name
-    target = {name: request.body.text(name, None) for name in ("to", "exchange", "routing_key")}
+    request.check_selection(SELECTION_FIELDS, TARGET_FIELDS)
+    target = {name: request.body.text(name, None) for name in TARGET_FIELDS}
     if target["exchange"] == DEFAULT_EXCHANGE:
         target["exchange"] = ""
     return queue, target
@@ -268,6 +271,7 @@ def _send(request: ApiRequest, copy: bool) -> object:
 
 def _requeue(request: ApiRequest, dry_run: bool) -> object:
     queue, origin = request.queue().name, request.body.text("origin", None)
+    request.check_selection(("origin", *SELECTION_FIELDS))
     contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
     return requeue_row(
         contents.requeue(queue, origin=origin, dry_run=dry_run, **_selection(request))
@@ -277,6 +281,7 @@ def _requeue(request: ApiRequest, dry_run: bool) -> object:
 def _source_and_numbers(request: ApiRequest) -> tuple[str, list[int]]:
     queue, numbers = request.queue().name, _selection(request)["numbers"]
     if numbers is None:
+        request.check_selection(("numbers",))
         raise bad_request("numbers is required; to delete all messages, use DELETE …/contents")
     return queue, numbers
 
