@@ -269,7 +269,10 @@ class MethodConnection(ServerConnection):
                         del self.parked[number]
                         self._retry(channel, publish)
                 self._notify_jobs()
-        return super().take()
+        output = super().take()
+        if self.job_requests.is_paused:
+            self.job_requests.resume()
+        return output
 
     def _notify_jobs(self) -> None:
         """Report a full directory to a `Worker`, or a client whose job waits, but keep reading."""

@@ -31,11 +31,16 @@ MAX_PART, PART_OVERHEAD = 128 << 10, 64
 
 
 class JobRequests:
-    """The unanswered requests of one connection, which one thread handles in order."""
+    """The unanswered requests of one connection, which one thread handles in order.
+
+    The thread ends while the connection is at its write limit, and `resume` starts another.
+    """
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
         self._pending: deque[tuple[Channel, Method, Respond]] = deque()
+        self.is_paused = False
+        """Whether requests are waiting for the client to read its replies."""
 
     def submit(self, channel: Channel, method: Method, respond: Respond) -> None:
         """Start a request. Requires the broker lock, which is also held when `respond` is called.
@@ -46,16 +51,32 @@ class JobRequests:
         if len(self._pending) >= MAX_PENDING:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:
-            try:
-                threading.Thread(target=self._run, name="minibroker-jobs", daemon=True).start()
-            except RuntimeError as error:
-                raise InternalError(f"cannot start a thread: {error}") from None
+            self._start()
         self._pending.append((channel, method, respond))
+
+    def resume(self) -> None:
+        """Continue with the waiting requests, after the connection's output has been taken."""
+        with self._connection.lock:
+            self.is_paused = False
+            try:
+                self._start()
+            except InternalError as error:
+                self._connection.fail(error)
+                self._connection.wake()
+
+    def _start(self) -> None:
+        try:
+            threading.Thread(target=self._run, name="minibroker-jobs", daemon=True).start()
+        except RuntimeError as error:
+            raise InternalError(f"cannot start a thread: {error}") from None
 
     def _run(self) -> None:
         lock, has_more = self._connection.lock, True
         while has_more:
             with lock:
+                if self._connection.full:
+                    self.is_paused = True
+                    return
                 channel, method, respond = self._pending[0]
             outcome = [] if channel.closed else self._outcome(channel.vhost.name, method)
             with lock:
