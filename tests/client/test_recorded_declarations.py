@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Exchange, Queue
-from minibroker_client.exceptions import NotFound
+from minibroker_client.exceptions import ConsumerCancelled, NotFound
 
 from ..support.counting import calls
 
@@ -88,6 +88,7 @@ def test_an_entity_known_to_be_deleted_is_declared_again(connection: Connection,
         channel.consume("q", print)
         with connection.clone() as other:
             other.channel().delete_queue("q")
-        connection.drain_events(timeout=0)
+        with pytest.raises(ConsumerCancelled):
+            connection.drain_events(timeout=0)
     producer.publish(1, "k", exchange="e", declare=[queue])
     assert channel.purge_queue("q") == 1
