@@ -463,16 +463,8 @@ class Channel:
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
-        consumers = self._connection_lifecycle.consumers()
-        ending = [each for each in consumers if each.queue == name and not each.ends_quietly]
-        for each in ending:  # first, because another thread may receive the cancel before the reply
-            each.ends_quietly = True
-        try:
+        with self._connection_lifecycle.deleting_queue(name):
             deleted: spec.QueueDeleteOk = self._call(spec.QueueDelete(name, if_unused, if_empty))
-        except BaseException:
-            for each in ending:
-                each.ends_quietly = False
-            raise
         return deleted.message_count
 
     # -- publishing

@@ -231,8 +231,8 @@ class Consumer:
             arguments=arguments or queue.consumer_arguments,
         )
         self._active[queue.name] = tag, no_ack
-        if self._ends_quietly and (started := self.channel._lifecycle.consumers.active.get(tag)):
-            started.ends_quietly = True
+        if self._ends_quietly:
+            self.channel._lifecycle.consumers.allow_quiet_end(tag)
         return tag
 
     def _start_prefetching(

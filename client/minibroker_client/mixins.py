@@ -308,7 +308,7 @@ class ConsumerProducerMixin(ConsumerMixin):
 def _drain(connection: Connection, timeout: float) -> None:
     """Handle one event. Raise a connection error only if the mixin must replace the connection."""
     lifecycle = connection._engine.lifecycle
-    lifecycle.requires_all_consumers = True
+    lifecycle.require_all_consumers(True)
     try:
         connection.drain_events(timeout=timeout)
     except OperationalError as error:
@@ -317,4 +317,4 @@ def _drain(connection: Connection, timeout: float) -> None:
         # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
         raise ConnectionLost(str(error)) from error
     finally:
-        lifecycle.requires_all_consumers = False
+        lifecycle.require_all_consumers(False)

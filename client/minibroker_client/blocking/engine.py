@@ -46,8 +46,11 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
     watcher: Watcher | None = None
     lost_consumer: StartedConsumer | None = None
     """The latest consumer that the broker has ended, until `drain_events` has checked it."""
-    requires_all_consumers = False
-    """Whether the loss of any consumer is an error, as it is for a `ConsumerMixin`."""
+    _requires_all = False
+
+    def require_all_consumers(self, is_required: bool) -> None:
+        """Set whether the loss of any consumer is an error, as it is for a `ConsumerMixin`."""
+        self._requires_all = is_required
 
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
         """Record the end of a consumer for `report_lost_consumer`."""
@@ -56,7 +59,7 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
     def report_lost_consumer(self) -> None:
         """Raise `ConsumerCancelled` once, if the application would otherwise wait in vain."""
         lost, self.lost_consumer = self.lost_consumer, None
-        if lost and (self.requires_all_consumers or (lost.was_cancelled and not self.consumers())):
+        if lost and (self._requires_all or (lost.was_cancelled and not self.consumers())):
             raise ConsumerCancelled(
                 f"the broker cancelled the consumer of queue {lost.queue!r}, which may have been "
                 "deleted. Declare the queue and start the consumer again"

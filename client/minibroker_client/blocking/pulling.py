@@ -208,8 +208,8 @@ class Puller:
         consumer = lifecycle.new_consumer(
             queue.name, callback, self._auto_ack, False, queue.consumer_arguments, ONE_AT_A_TIME
         )
-        consumer.ends_quietly = True
         lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
+        lifecycle.consumers.allow_quiet_end(tag)
         try:
             self._start(raw, consumer, tag)
         except channel._client.recoverable_connection_errors:

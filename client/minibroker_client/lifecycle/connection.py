@@ -7,8 +7,8 @@ ends instead of reopening the connection.
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableSet
-from contextlib import suppress
+from collections.abc import Callable, Iterator, MutableSet
+from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from operator import attrgetter
 from typing import Generic, TypeVar
@@ -221,6 +221,19 @@ class ConnectionLifecycle(Generic[T]):
     def is_consumed(self, queue: str) -> bool:
         """Return whether any channel has a consumer of a queue. This scans all consumers."""
         return any(each.queue == queue for each in self.consumers())
+
+    @contextmanager
+    def deleting_queue(self, name: str) -> Iterator[None]:
+        """Let a queue's consumers end without an error, unless the block fails to delete it."""
+        ending = [each for each in self.consumers() if each.queue == name and not each.ends_quietly]
+        for each in ending:  # first, because another thread may receive the cancel before the reply
+            each.ends_quietly = True
+        try:
+            yield
+        except BaseException:
+            for each in ending:
+                each.ends_quietly = False
+            raise
 
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
         """Record the unreported end of a consumer. Only the blocking client acts on that."""

@@ -146,6 +146,11 @@ class Consumers:
         if on_cancel is not None:
             self.cancel_callbacks[tag] = on_cancel
 
+    def allow_quiet_end(self, tag: str) -> None:
+        """Record that a consumer's owner restarts it, so that a cancellation is no error."""
+        if (consumer := self.active.get(tag)) is not None:
+            consumer.ends_quietly = True
+
     def __contains__(self, tag: str) -> bool:
         return tag in self.missing or tag in self.paused or tag in self.active
 
