@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
 from ..common.delivery_index import DeliveryIndex
 from ..errors import AMQPError, ConnectionForced
 from ..wire.fields import Table
-from .access import UNRESTRICTED, Access
+from .access import UNRESTRICTED, Access, AnswerPending
 from .channel import Channel
 from .client_errors import Client, ErrorGroup, ErrorKind
 from .connection_prefetch import ConnectionPrefetch
@@ -47,6 +47,8 @@ class AbstractServerConnection(ABC):
     protocol: str
     """The protocol name shown to administrators."""
     client_properties: Table
+    reports_counts: ClassVar[bool] = False
+    """Whether replies have message counts, so that a request may wait for overdue messages."""
 
     @abstractmethod
     def wake(self) -> None:
@@ -55,12 +57,6 @@ class AbstractServerConnection(ABC):
     def describe_client(self) -> Client:
         """Return the client as the broker's error log identifies it."""
         return Client(self.protocol, "")
-
-    def run_before_reply(self, work: Callable[[], None]) -> None:  # noqa: B027 -- optional
-        """Postpone the current request until `work` has released a queue's overdue messages.
-
-        A protocol that reports counts raises `AnswerPending`. MQTT and STOMP do not wait.
-        """
 
 
 class Connection:
@@ -327,8 +323,8 @@ class Connection:
             release = partial(overdue.release, self.vhost, name, enough)
             if self._server_connection is None:
                 release()
-            else:
-                self._server_connection.run_before_reply(release)
+            elif self._server_connection.reports_counts:
+                raise AnswerPending(release)  # the server runs it in a thread, and then retries
 
     def _disable_after_fork(self, lock: BrokerLock) -> None:
         """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""

@@ -101,6 +101,7 @@ class MethodConnection(ServerConnection):
     """The encoder for outgoing messages."""
     login_budget = 16 << 10
     """Twice the size of the one frame that a login takes."""
+    reports_counts = True
 
     def begin(self) -> None:
         """Initialize with no channels and with AMQP 0-9-1 method encoding."""
@@ -165,10 +166,6 @@ class MethodConnection(ServerConnection):
             self.handle_error(channel, error, *ids)
         except AnswerPending as pending:
             self.wait_for(pending, partial(self.dispatch, number, ids, decode))
-
-    def run_before_reply(self, work: Callable[[], None]) -> None:
-        """Have `wait_for` run blocking work in a thread, and then repeat the current request."""
-        raise AnswerPending(work)
 
     def handle_error(
         self, channel: ServerChannel | None, error: AMQPError, class_id: int, method_id: int

@@ -379,7 +379,7 @@ class ServerConnection(AbstractServerConnection):
 
         With an HTTP backend, a login, `attach` and any operation that checks a permission can raise
         `AnswerPending`, once for each unknown answer. So can a request that counts a queue with
-        overdue messages; see `run_before_reply`. A protocol must:
+        overdue messages; see `reports_counts`. A protocol must:
 
         - Catch it, undo its own effects so far, and call this method. The model has had none.
         - Stop handling input while `is_waiting`, and pass the rest to `hold`. Without `repeat`, the

@@ -92,6 +92,7 @@ class AMQP1Connection(ServerConnection):
 
     protocol: str = "AMQP 1-0"
     heartbeat_frame = frames.HEARTBEAT
+    reports_counts = True
 
     def begin(self) -> None:
         """Initialize the state that is specific to AMQP 1.0."""
@@ -109,10 +110,6 @@ class AMQP1Connection(ServerConnection):
         """Maximum bytes of incomplete incoming messages, and maximum size of the backlog."""
 
     # -- Input
-
-    def run_before_reply(self, work: Callable[[], None]) -> None:
-        """Have `wait_for` run blocking work in a thread, and then repeat the current request."""
-        raise AnswerPending(work)
 
     def consume(self, data: bytes) -> None:
         """Parse and handle the next bytes from the client."""
