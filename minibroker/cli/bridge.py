@@ -33,7 +33,7 @@ _DESCRIPTION = (
     "which must then be quoted: "
     "amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key. In a "
     "file:// directory, a missing queue, exchange or binding is declared automatically, "
-    "unless you pass --no-declare."
+    "unless you pass --no-declare. --bind always declares the source queue."
 )
 _EPILOG = (
     "On a terminal, progress is shown in a status line. Otherwise each busy link is logged "

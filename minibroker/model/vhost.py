@@ -370,7 +370,7 @@ class VHost:
     # -- Delayed messages
 
     def release_overdue(self, name: str | None = None) -> None:
-        """Complete a queue, or all queues, before counting; see `overdue`. This may block."""
+        """Block until a queue, or every queue, has received its overdue messages; see `overdue`."""
         if (overdue := self.broker.overdue) is not None:
             overdue.release(self, name)
 

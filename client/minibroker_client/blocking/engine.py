@@ -57,7 +57,7 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
         self.lost_consumer = consumer
 
     def report_lost_consumer(self) -> None:
-        """Raise `ConsumerCancelled` once, if the application would otherwise wait in vain."""
+        """Raise `ConsumerCancelled` once, if no consumer is left or all of them are required."""
         lost, self.lost_consumer = self.lost_consumer, None
         if lost and (self._requires_all or (lost.was_cancelled and not self.consumers())):
             raise ConsumerCancelled(

@@ -207,7 +207,8 @@ class BridgeLink:
     queue. `["to"]` declares the target exchange as a topic exchange or, for the default exchange,
     the queues named in `routing_key` or `routing_keys`. `True` means both sides. If unset, neither
     side is declared, except that `minibroker bridge` declares in `file://` data directories. With
-    `False` (`--no-declare`), the link waits until an application has declared them.
+    `False` (`--no-declare`), the link waits until an application has declared them, unless
+    `bindings` or `queue_arguments` declares the source queue.
     """
     confirm_window: int = 1000
     """The maximum number of unconfirmed messages. Set it to 1 to preserve the order even when the
