@@ -16,6 +16,7 @@ from typing import Any, TypeAlias, TypeVar
 from ..common.patterns import Matcher, compile_pattern
 from ..common.time_slices import run_in_slices
 from ..model.locks import BrokerLock
+from ..model.vhost import VHost
 from .errors import ApiError, bad_request
 from .from_json import is_number
 from .request import ApiRequest
@@ -36,6 +37,19 @@ FILTER_SECONDS, FILTER_SECONDS_PER_NAME = 1.0, 0.00002
 def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
     """Return the row of one object, restricted to the `columns` parameter if there is one."""
     return _rows(request, [found], fields)[0]
+
+
+def counted_vhosts(request: ApiRequest, prefix: str = "") -> list[VHost]:
+    """Return the request's virtual hosts, once their queues have received all overdue messages.
+
+    The names of the fields with message counts start with `prefix`. A request whose `columns`
+    parameter omits them, such as a health check, does not wait.
+    """
+    found, columns = request.vhosts(), _columns(request.query.get("columns", ""))
+    if not columns or any(name.startswith(prefix) for name in columns):
+        for each in found:
+            each.release_overdue()
+    return found
 
 
 def listed(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> list[Row]:

@@ -131,13 +131,6 @@ class ApiRequest:
             if only in {None, each.name} and (self.sees_all_vhosts or self._has_access(each))
         ]
 
-    def counted_vhosts(self) -> list[VHost]:
-        """Return `vhosts`, once their queues have received all overdue messages."""
-        found = self.vhosts()
-        for each in found:
-            each.release_overdue()
-        return found
-
     def queue(self) -> BaseQueue:
         """Return the queue named in the path."""
         return or_not_found(self.vhost().queues.get(self.names["queue"]))

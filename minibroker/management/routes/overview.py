@@ -12,7 +12,7 @@ from urllib.parse import parse_qs
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
-from ..lists import detailed
+from ..lists import counted_vhosts, detailed
 from ..login import log_in
 from ..permissions import ADMINISTRATOR, MANAGEMENT, MONITORED_VHOSTS, PUBLIC
 from ..rates import message_totals
@@ -33,8 +33,7 @@ PORT_KEYS = {
 
 def _overview(request: ApiRequest) -> object:
     node, profile = request.node, request.broker.profile
-    has_totals = "queue_totals" in request.query.get("columns", "queue_totals")
-    vhosts = request.counted_vhosts() if has_totals else request.vhosts()  # as in a health check
+    vhosts = counted_vhosts(request, "queue_totals")
     row: Row = {
         "minibroker_version": __version__,
         "management_version": profile.version,

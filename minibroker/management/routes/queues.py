@@ -14,7 +14,7 @@ from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import body_sizes, unacked_by_queue
-from ..lists import detailed, paged
+from ..lists import counted_vhosts, detailed, paged
 from ..node import Node
 from ..permissions import MANAGEMENT, Need, through_channel
 from ..rates import unacked
@@ -172,7 +172,7 @@ def _sampled_fields(request: ApiRequest) -> Fields[BaseQueue]:
 
 def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
-    for vhost in request.counted_vhosts():
+    for vhost in counted_vhosts(request):
         with vhost.lock:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = _sampled_fields(request)

@@ -14,7 +14,7 @@ from ...model.vhost import VHost
 from ...server.protocol import server_connection_of
 from ...server.sasl import Peer
 from ..errors import ApiError, bad_request
-from ..lists import detailed, paged
+from ..lists import counted_vhosts, detailed, paged
 from ..permissions import ADMINISTRATOR, MONITORED_VHOSTS, Permission
 from ..rates import message_totals
 from ..request import ApiRequest, Handler, Resource, put_response
@@ -57,11 +57,11 @@ def _peers(vhost: VHost) -> list[Peer]:
 
 
 def _vhosts(request: ApiRequest) -> object:
-    return paged(request, request.counted_vhosts(), _fields(request))
+    return paged(request, counted_vhosts(request, "messages"), _fields(request))
 
 
 def _vhost(request: ApiRequest) -> object:
-    return detailed(request, request.counted_vhosts()[0], _fields(request))
+    return detailed(request, counted_vhosts(request, "messages")[0], _fields(request))
 
 
 def _put(request: ApiRequest) -> object:

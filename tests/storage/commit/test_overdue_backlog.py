@@ -135,9 +135,10 @@ def over_amqp(method):
     return lambda broker: replies_to(Client(broker).open(1), method).message_count
 
 
-def over_http(path, *keys):
+def over_http(path, *keys, query=b""):
     def count(broker):
-        found = json.loads(call(Node(broker), "GET", path, names={"queue": "dead"}).body)
+        response = call(Node(broker), "GET", path, names={"queue": "dead"}, query=query)
+        found = json.loads(response.body)
         for key in keys:
             found = found[key]
         return found
@@ -178,7 +179,9 @@ WHOLE_QUEUE = {
     "HTTP queues": over_http("/queues", 0, "messages_ready"),
     "HTTP vhost": over_http("/vhosts/{vhost}", "messages_ready"),
     "HTTP vhosts": over_http("/vhosts", 0, "messages_ready"),
+    "HTTP column": over_http("/vhosts", 0, "messages_ready", query=b"columns=messages_ready"),
     "HTTP overview": over_http("/overview", "queue_totals", "messages_ready"),
+    "HTTP all columns": over_http("/overview", "queue_totals", "messages_ready", query=b"columns="),
 }
 
 
@@ -267,6 +270,7 @@ UNAFFECTED = {
     "consume": lambda it: in_process(it).consume("dead"),
     "send a job": send_a_job,
     "start a worker": start_a_worker,
+    "vhost names": lambda it: call(Node(it), "GET", "/vhosts", query=b"columns=name"),
     "health check": lambda it: call(Node(it), "GET", "/overview", query=b"columns=listeners"),
 }
 
