@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from minibroker.common.jobs import Handling, hand_out
+from minibroker.common.publish_roles import Handling, hand_out
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 

@@ -9,7 +9,7 @@ from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.jobs import hand_out
+from minibroker.common.publish_roles import hand_out
 
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker

@@ -31,9 +31,9 @@ from .simple import SimpleBase
 from .transport.base import Delivery
 from .workers.failures import Failure
 from .workers.job import Job
-from .workers.jobs import Jobs
 from .workers.outcomes import Outcome
-from .workers.rpc.transactions import JobInserter
+from .workers.runner import JobRunner
+from .workers.sending.transactions import JobInserter
 from .workers.subscriptions import Untraced
 
 __all__ = ["Tracing", "processing"]
@@ -241,7 +241,7 @@ async def _awaited(span: Span, result: Awaitable[object]) -> object:
 
 
 def _job(method: Method) -> Method:
-    async def process(jobs: Jobs, job: Job, *args: Any) -> None:
+    async def process(jobs: JobRunner, job: Job, *args: Any) -> None:
         message, queue = job.message, job.handler.queue
         span = _start_span("process", message._delivery, message.channel, queue)
         await _awaited(span, method(jobs, job, *args))
@@ -275,7 +275,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),
-    (Jobs, "_process", _job),
+    (JobRunner, "_process", _job),
     (Outcome, "retry", _failed_attempt),
     (Outcome, "dead_letter", _failed_attempt),
 )

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from ..common.worker_headers import DEAD_SUFFIX
 from ..errors import NoRoute
+from ..jobs.names import part_named
 from ..model.dead_letter import is_cycle
 from ..model.message import Death, Message
 from ..model.naming import Receiver, describe_exchange, describe_queues
@@ -326,8 +326,8 @@ class TrailBuilder:
         A copy that no queue accepts replaces nothing, and the worker publishes another one.
         """
         copy = labelled = worker_copy(trail.message)
-        if copy is None and target.endswith(DEAD_SUFFIX):  # the headers may not have fitted
-            copy = WorkerCopy("failed", target.removesuffix(DEAD_SUFFIX), 0, None)
+        if copy is None and (part := part_named(target)).role == "dead":
+            copy = WorkerCopy("failed", part.work_queue, 0, None)  # the headers did not fit
         if copy is None or trail.count("entered"):
             return
         original = self._worker_deliveries.take_original(trail, copy)

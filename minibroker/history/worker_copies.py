@@ -7,10 +7,9 @@ A delivery's properties are decoded only when a copy with the same body arrives.
 
 from __future__ import annotations
 
-from ..common.worker_headers import (
+from ..jobs.headers import (
     ATTEMPTS,
     CRASH_COUNT,
-    DEAD_SUFFIX,
     DELIVERY_COUNT,
     EARLIER_DELIVERIES,
     EXCEPTION_MESSAGE,
@@ -20,9 +19,9 @@ from ..common.worker_headers import (
     ORIGINAL_KEY,
     ORIGINAL_QUEUE,
     RETRY_COUNT,
-    RETRY_INFIX,
-    is_delay_stage,
+    count_in,
 )
+from ..jobs.names import dead_queue, is_delay_stage, is_retry_queue, part_named
 from ..model.dead_letter import DEATH_HEADER_PREFIXES
 from ..model.message import Message
 from ..wire.amqp.encoded_properties import for_reading
@@ -59,11 +58,11 @@ def worker_copy(message: Message) -> WorkerCopy | None:
     queue, failure = headers.get(ORIGINAL_QUEUE), failure_in(headers)
     if not isinstance(queue, str):
         return None
-    if target == queue + DEAD_SUFFIX and (attempts := _count(headers, ATTEMPTS)):
+    if target == dead_queue(queue) and (attempts := count_in(headers, ATTEMPTS)):
         return WorkerCopy("failed", queue, attempts, failure)
-    if target != queue and not target.startswith(queue + RETRY_INFIX):
+    if target != queue and not is_retry_queue(target, queue):
         return None
-    retries = _count(headers, RETRY_COUNT)
+    retries = count_in(headers, RETRY_COUNT)
     if EARLIER_DELIVERIES in headers:
         return WorkerCopy("renewed", queue, retries + 1, None)
     return WorkerCopy("retried", queue, retries, failure) if retries and failure else None
@@ -75,15 +74,8 @@ def ends_retry_delay(death: DeathRecord) -> bool:
         return False
     if is_delay_stage(death.queue, death.message.routing_key):
         return True
-    if RETRY_INFIX not in death.queue:
-        return False
-    queue = death.letter.headers.get(ORIGINAL_QUEUE)
-    return isinstance(queue, str) and death.queue.startswith(queue + RETRY_INFIX)
-
-
-def _count(headers: Table, name: str) -> int:
-    value = headers.get(name)
-    return int(value) if isinstance(value, int) and 0 < value < 1 << 63 else 0
+    part = part_named(death.queue)
+    return part.role == "retry" and part.work_queue == death.letter.headers.get(ORIGINAL_QUEUE)
 
 
 class WorkerDeliveries:
@@ -150,5 +142,5 @@ def _fingerprints(trail: Trail, queue: str, attempt: int = 0) -> tuple[int, int]
         for name, value in headers.items()
         if isinstance(value, str | int) and not str(name).startswith(CHANGING_HEADERS)
     )
-    attempt = attempt or _count(own, RETRY_COUNT) + 1
+    attempt = attempt or count_in(own, RETRY_COUNT) + 1
     return hash((loose, attempt, preserved, *map(str, origin))), loose

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ..common.jobs import COPY, JOB, PRODUCER, role_in
-from ..common.worker_headers import is_copy_of_failed_job
+from ..common.publish_roles import COPY, JOB, PRODUCER, role_in
 from ..errors import PublisherBlocked, PublisherRefused
+from ..jobs.headers import is_copy_of_failed_job
 from ..wire.properties import PERSISTENT, Properties
 from .commits import RECORD_OVERHEAD
 from .message import build_message

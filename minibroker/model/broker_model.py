@@ -114,7 +114,7 @@ class BrokerModel:
         self.overdue: OverdueMessages | None = None
         """The messages that fell due while the data directory was closed, if any may be left."""
         self.directory_id = ""
-        """A random name for the open data directory, if there is one; see `common.jobs`."""
+        """A random name for the open data directory, if any; see `common.publish_roles`."""
         self.observer: Observer | None = None
         """The observer that is notified of every step of every message, if any."""
         self.atomic_jobs = AtomicJobs(self.timers, now)

@@ -98,7 +98,7 @@ class Connection:
         self.waives_default_timeout = False
         """Whether consumers time out only if a consumer timeout is configured explicitly."""
         self._marks_jobs = False
-        """Whether the client reports the role of each publish; see `common.jobs`."""
+        """Whether the client reports the role of each publish; see `common.publish_roles`."""
         self._probes_queues = False
         """Whether the client handles a rejected queue declaration as an ordinary answer."""
         self._is_bridge_source = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from ..common.job_requests import JobState
+from ..jobs.requests import JobState
 from ..wire.properties import Properties
 from .origin import Origin
 

@@ -11,8 +11,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ..common.worker_headers import CRASHES_SUFFIX
 from ..errors import AccessRefused, NotFound, PreconditionFailed, ResourceLocked
+from ..jobs.names import part_named
 from ..wire.amqp import encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PSEUDO_QUEUE
@@ -241,7 +241,9 @@ class Declarations:
         self._warn_of_negative_delivery_limit(declaration)
         floating = self.vhost.broker.floating_tag
         # A `Worker` chooses the arguments of its crash queue by the broker's version.
-        if floating is not None and not (declaration.durable and name.endswith(CRASHES_SUFFIX)):
+        if floating is not None and not (
+            declaration.durable and part_named(name).role == "crashes"
+        ):
             floating.check("queue.declare", str(declaration), partial(parse_queue, declaration))
         stored = replace(declaration, arguments=copy_table(declaration.arguments))
         return self.vhost.add_queue(stored, settings, connection if declaration.exclusive else None)

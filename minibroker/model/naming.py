@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..common.worker_headers import WORKER_TAG_PREFIX
+from ..jobs.names import WORKER_TAG_PREFIX
 
 if TYPE_CHECKING:
     from .channel import Channel

@@ -12,14 +12,8 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..common.worker_headers import (
-    DEAD_SUFFIX,
-    ORIGINAL_EXCHANGE,
-    ORIGINAL_KEY,
-    ORIGINAL_QUEUE,
-    RETRY_INFIX,
-    is_delay_stage,
-)
+from ..jobs.headers import ORIGINAL_EXCHANGE, ORIGINAL_KEY, ORIGINAL_QUEUE
+from ..jobs.names import dead_queue, is_delay_stage, is_retry_queue
 from .dead_letter import CAUSED_BY_CONSUMER, read_deaths
 from .message import Death, Message
 from .statistics import queue_counts
@@ -79,8 +73,8 @@ def _work_history(message: Message) -> list[Death]:
     queue = headers.get(ORIGINAL_QUEUE)
     if not isinstance(queue, str):
         return found
-    found = [each for each in found if not each.queue.startswith(queue + RETRY_INFIX)]
-    if found and found[0].queue == queue + DEAD_SUFFIX:
+    found = [each for each in found if not is_retry_queue(each.queue, queue)]
+    if found and found[0].queue == dead_queue(queue):
         # Since RabbitMQ 4.0, this death has replaced the entry that the `Worker` wrote.
         exchange, key = str(headers.get(ORIGINAL_EXCHANGE, "")), headers.get(ORIGINAL_KEY, queue)
         found.insert(0, Death(queue, "rejected", exchange, (str(key),), None))

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ..common.worker_headers import WORKER_TAG_PREFIX
 from ..errors import (
     AMQPError,
     ChannelException,
@@ -24,6 +23,7 @@ from ..errors import (
     NotAllowed,
     SyntaxInvalid,
 )
+from ..jobs.names import WORKER_TAG_PREFIX
 from ..model.access import AnswerPending
 from ..model.admission import JOBS_ARE_BLOCKED, PublishDeferred
 from ..model.channel import Channel

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TypeAlias, cast
 
-from ..common.job_requests import JobRequest, Operation, parse_states
 from ..errors import AMQPError, InternalError, PreconditionFailed, ResourceError
+from ..jobs.requests import JobRequest, Operation, parse_states
 from ..model.channel import Channel
 from ..model.contents import JobResult, Peek
 from ..model.jobs import check_access

@@ -6,8 +6,8 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.__main__ import main
-from minibroker.common.worker_headers import WORKER_TAG_PREFIX
 from minibroker.history.observers import HistoryObserver
+from minibroker.jobs.names import WORKER_TAG_PREFIX
 
 from .celery_messages import TRACEBACK, CeleryMessages
 

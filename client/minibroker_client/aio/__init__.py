@@ -30,7 +30,7 @@ from .async_queue import Queue, QueueIterator
 from .connecting import connect
 
 if TYPE_CHECKING:
-    from ..workers.rpc.client import RpcClient
+    from ..workers.sending.client import RpcClient
     from ..workers.worker import Worker
 
 __all__ = [
@@ -40,7 +40,7 @@ __all__ = [
 
 if not TYPE_CHECKING:  # the workers import this package, so they are loaded on first use
     __getattr__ = lazy_getattr(
-        __name__, {"RpcClient": "..workers.rpc.client", "Worker": "..workers.worker"}
+        __name__, {"RpcClient": "..workers.sending.client", "Worker": "..workers.worker"}
     )
 
 

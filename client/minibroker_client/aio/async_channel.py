@@ -12,7 +12,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-from minibroker.common.jobs import hand_out
+from minibroker.common.publish_roles import hand_out
 from minibroker.wire.amqp import spec
 
 from ..exceptions import (

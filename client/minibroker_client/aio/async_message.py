@@ -9,6 +9,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from minibroker.jobs.headers import ORIGINAL_KEY, ORIGINAL_QUEUE
+from minibroker.jobs.names import dead_queue
+
 from ..exceptions import AMQPError, LeaseLost
 from ..message import RECEIVED, ReceivedMessage, SettledMessage
 from .shells import COMPLETED
@@ -63,9 +66,10 @@ class IncomingMessage(ReceivedMessage):
         """The routing key before a worker's first retry, or else the same as `routing_key`."""
         published = self._delivery.message
         headers = published.properties.headers or {}
-        queue, key = headers.get("x-original-queue"), headers.get("x-original-routing-key")
+        queue, key = headers.get(ORIGINAL_QUEUE), headers.get(ORIGINAL_KEY)
         # A handler may have copied these headers into a message for another queue.
-        is_copy = not published.exchange and published.routing_key in (queue, f"{queue}.dead")
+        own_queues = (queue, dead_queue(queue)) if isinstance(queue, str) else ()
+        is_copy = not published.exchange and published.routing_key in own_queues
         return key if is_copy and isinstance(key, str) else published.routing_key
 
     @property

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.jobs import hand_out
+from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import has_delivery_limit
 from ..support.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout

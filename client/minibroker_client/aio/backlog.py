@@ -7,7 +7,7 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
-from minibroker.common.jobs import hand_out
+from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.deliveries import DeliveryBuffer
 from .async_message import IncomingMessage

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty
 
-from minibroker.common.jobs import hand_out
+from minibroker.common.publish_roles import hand_out
 from minibroker.common.real_time import monotonic
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import PSEUDO_QUEUE

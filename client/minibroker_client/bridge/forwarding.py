@@ -15,7 +15,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Literal
 
-from minibroker.common.jobs import Handling
+from minibroker.common.publish_roles import Handling
 
 from ..exceptions import AccessRefused
 from ..lifecycle.publishes import outcome_of

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from math import ceil
 from typing import Any
 
-from minibroker.common.jobs import role_in
+from minibroker.common.publish_roles import role_in
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp import decode_properties, encode_properties, spec
 from minibroker.wire.amqp.constants import (

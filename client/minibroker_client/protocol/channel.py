@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.worker_headers import is_copy_of_failed_job
+from minibroker.jobs.headers import is_copy_of_failed_job
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any
 
-from minibroker.common.jobs import PRODUCER, role_in
+from minibroker.common.publish_roles import PRODUCER, role_in
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 

@@ -13,7 +13,7 @@ from functools import partial
 from math import ceil
 from typing import Any
 
-from minibroker.common.jobs import role_in
+from minibroker.common.publish_roles import role_in
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp.constants import DIRECTORY_ID
 from minibroker.wire.amqp.spec import BasicAck, ChannelFlowOk

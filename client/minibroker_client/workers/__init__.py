@@ -5,14 +5,14 @@ docs/design/client.md explains the design.
 
 - Starting and stopping: `worker`, `blocking`, `running`, `signals`, `stopping`, `stop_deadlines`.
 - The path of a `job`: `prefetch` asks for it, `sources` receives it, `scheduling` assigns a slot,
-  and `jobs` takes it through `crashes`, `execution` and `outcomes`. `failures` classifies its
+  and `runner` takes it through `crashes`, `execution` and `outcomes`. `failures` classifies its
   exception, and `policy` makes the decisions on the way.
-- The caller's side: `rpc`.
+- The caller's side: `sending`.
 - Both sides: `sessions` connects, `subscriptions` consumes, `bodies` and `models`
   decode, and `dialects` has the differences between RabbitMQ, data directories and backends.
 """
 
 from .blocking import RpcClient, Worker
-from .rpc.job_info import DelayedJob, JobInfo
+from .sending.job_info import DelayedJob, JobInfo
 
 __all__ = ["DelayedJob", "JobInfo", "RpcClient", "Worker"]

@@ -23,13 +23,15 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
-from minibroker.common.jobs import COPY
-from minibroker.common.worker_headers import (
+from minibroker.common.publish_roles import COPY
+from minibroker.jobs.headers import (
     CRASH_COUNT,
-    CRASHES_SUFFIX,
     EXCEPTION_TYPE,
     ORIGINAL_KEY,
+    RETRACTION,
+    SHARED_RUN,
 )
+from minibroker.jobs.names import crash_queue
 
 from ..exceptions import WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
@@ -49,10 +51,6 @@ INTERVAL = 60.0
 MAX_EVIDENCE = 500
 """The number of other messages' records that a scan keeps."""
 RECORD_LIFETIME = 7 * 24 * 3600
-SHARED_RUN = "x-crash-shared"
-"""Marks the record of a run beside other jobs, any of which may have caused the crash."""
-RETRACTION = "x-crash-retracted"
-"""Marks a retraction. Its crash count is 0, so earlier releases delete it."""
 RETRACTION_TTL = 3600
 """Seconds after which a retraction expires, because its job may have finished without it."""
 RETRACTION_WAIT = 1.0
@@ -96,7 +94,7 @@ class CrashRecords:
     """The crash records of one queue. They have their own channel, whose errors affect no job."""
 
     def __init__(self, queues: HandlerQueues, limit: int) -> None:
-        self._queues, self._name = queues, queues.handler.queue + CRASHES_SUFFIX
+        self._queues, self._name = queues, crash_queue(queues.handler.queue)
         self._full_budget = self._budget = 2 * limit
         """The number of redeliveries that are still to be recorded without evidence."""
         self._suspected: set[str | None] = set()

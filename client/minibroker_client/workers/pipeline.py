@@ -11,7 +11,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from minibroker.common.jobs import Handling
+from minibroker.common.publish_roles import Handling
 
 from ..aio.async_channel import Channel
 from ..lifecycle.steps import TRANSPORT_ERRORS

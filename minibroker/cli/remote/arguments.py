@@ -22,8 +22,8 @@ from ...admin.api import (
     chosen_url,
     is_backend_url,
 )
-from ...common.job_requests import STATES
 from ...common.safe_text import safe_message
+from ...jobs.requests import STATES
 from .. import count
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_change, run_delayed, run_jobs

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeVar, cast
 
-from ...common.job_requests import JobRequest
 from ...common.time_slices import run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
+from ...jobs.requests import JobRequest
 from ...model.access import UNRESTRICTED, Access, AnswerPending
 from ...model.broker_model import BrokerModel
 from ...model.contents import JobResult, Moved, Peek, PeekedMessage

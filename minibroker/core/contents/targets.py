@@ -10,8 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from ...common.worker_headers import DEAD_SUFFIX
 from ...errors import AccessRefused
+from ...jobs.names import dead_queue
 from ...model.access import UNRESTRICTED, Access
 from ...model.dead_letter import strip_death_headers
 from ...model.exchanges import Exchange
@@ -136,7 +136,7 @@ def to_work_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Sk
     origin = origin_of(message, vhost)
     if origin is None or origin.queue != name:
         origin = Origin(name, "", (name,))
-    return to_queue(vhost, name, _requeued(message, name + DEAD_SUFFIX, origin))
+    return to_queue(vhost, name, _requeued(message, dead_queue(name), origin))
 
 
 def _requeued(message: Message, source: str, origin: Origin) -> Message:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from ...common.advice import closest_match
-from ...common.worker_headers import ORIGINAL_QUEUE
 from ...history import Step, Trail
 from ...history.records import Failure
+from ...jobs.headers import ORIGINAL_QUEUE
 from ...model.message import Message
 from ..task_reports import carried_failure
 from ..to_json import Row

@@ -9,9 +9,9 @@ An ack is no success if a `Worker` has replaced the message, or if Celery has re
 
 from __future__ import annotations
 
-from ...common.worker_headers import is_delay_stage
 from ...history import Trail
 from ...history.worker_copies import ends_retry_delay
+from ...jobs.names import is_delay_stage
 from .visibility import Journey, Viewer, first_queues
 
 OUTCOMES = (

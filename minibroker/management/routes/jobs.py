@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from functools import partial
 from typing import cast
 
-from ...common.job_requests import STATES, WAITING, Failures, JobRequest, Operation, parse_states
+from ...jobs.headers import Failures
+from ...jobs.requests import STATES, WAITING, JobRequest, Operation, parse_states
 from ...model.contents import JobResult, Peek
 from ...model.jobs import JobQueue, check_access
 from ..message_rows import RowFormat
@@ -24,7 +24,7 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
     page = cast("Peek", _perform(request, listing))
     result = page_row(page, shown, request.vhost())
     for row, job in zip(cast("list[Row]", result["messages"]), page.messages, strict=True):
-        row.update(asdict(Failures.read(queue, job.state, job.properties.headers)))
+        row.update(Failures.read(queue, job.state, job.properties.headers)._asdict())
     with request.vhost().lock:
         return result | {"counts": JobQueue.find(request.vhost(), queue).counts()}
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ...common.worker_headers import DELAY_TIMER
 from ...errors import PreconditionFailed
+from ...jobs.names import part_named
 from ..profile import Profile, with_profile_hint
 from .consistent_hash import ConsistentHashExchange
 from .delayed import DelayedExchange, JobTimer
@@ -79,7 +79,7 @@ def _create_delayed(declaration: ExchangeDeclaration, vhost: VHost) -> DelayedEx
     # left.
     if inner not in TYPES or inner == DelayedExchange.type:
         raise PreconditionFailed(f"unknown exchange type '{inner}'")
-    kind = JobTimer if DELAY_TIMER.search(declaration.name) else DelayedExchange
+    kind = JobTimer if part_named(declaration.name).role == "timer" else DelayedExchange
     return kind(declaration, vhost, TYPES[inner](declaration, vhost))
 
 

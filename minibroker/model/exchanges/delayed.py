@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
-from ...common.worker_headers import DELAY_TIMER, MAX_JOB_DELAY
 from ...errors import InternalError
+from ...jobs.features import MAX_JOB_DELAY
+from ...jobs.names import part_named
 from ...wire.properties import DELAYED_EXCHANGE, X_DELAY, Properties, has_delay, parse_delay
 from ..journal import COPY_RETRY_DELAY, has_space_to_copy
 from ..message import Message, copy_message
@@ -231,7 +232,11 @@ class JobTimer(DelayedExchange):
     It accepts a job's longest delay, unlike RabbitMQ's plugin.
     """
 
-    __slots__ = ()
+    __slots__ = ("part",)
+
+    def __init__(self, declaration: ExchangeDeclaration, vhost: VHost, inner: Exchange) -> None:
+        super().__init__(declaration, vhost, inner)
+        self.part = part_named(declaration.name)
 
     def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""
@@ -247,5 +252,5 @@ def purge_timer(queue: BaseQueue) -> int:
     if not isinstance(timer, JobTimer):
         return 0
     # An application's own queue and exchange can have such a name.
-    is_on_route = queue.settings.dead_letter_routing_key == DELAY_TIMER.sub("", queue.name)
+    is_on_route = queue.settings.dead_letter_routing_key == queue.part.work_queue
     return timer.purge() if is_on_route else 0

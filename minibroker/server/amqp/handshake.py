@@ -11,8 +11,8 @@ import platform
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ...common.worker_headers import FEATURES
 from ...errors import NotAllowed
+from ...jobs.features import FEATURES
 from ...model.jobs import job_features
 from ...model.profile import Profile, profile_hint, with_profile_hint
 from ...version import __version__

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ...common.jobs import COPY, JOB, PRODUCER
+from ...common.publish_roles import COPY, JOB, PRODUCER
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
 from ...model.flow_control import ADMITTED

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ...common.jobs import COPY, JOB, PRODUCER
+from ...common.publish_roles import COPY, JOB, PRODUCER
 from ...errors import ChannelException, FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.access import AnswerPending
 from ...model.admission import PublishDeferred

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ...common.worker_headers import FEATURES
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
+from ...jobs.features import FEATURES
 from ...model.jobs import native_job_features
 from ...wire.amqp import encode_table
 from ...wire.fields import short

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from weakref import WeakKeyDictionary
 
-from ...common.worker_headers import RETRY_COUNT
-from ...model.jobs import JobQueue, waiting_place
+from ...jobs.headers import RETRY_COUNT, count_in
+from ...model.jobs import JobQueue, waiting_part
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue
 from ...model.queues.paged import Page, PageOrEntry
 from ...model.vhost import VHost
@@ -122,14 +122,12 @@ class RetryFinder:
 
 def _work_queue_of(queue: BaseQueue) -> BaseQueue:
     """Return the work queue of a retry queue. Any other queue is its own work queue."""
-    place = waiting_place(queue.vhost, queue.name)
-    is_retry_queue = place is not None and place.stage is None
-    return queue.vhost.queues.get(place.work_queue, queue) if place and is_retry_queue else queue
+    is_retry_queue = waiting_part(queue).role == "retry"
+    return queue.vhost.queues.get(queue.part.work_queue, queue) if is_retry_queue else queue
 
 
 def _retries_of(entry: Entry) -> int:
-    count = entry.message.headers.get(RETRY_COUNT)
-    return max(count, 0) if isinstance(count, int) else 0
+    return count_in(entry.message.headers, RETRY_COUNT)
 
 
 def _position(piece: PageOrEntry) -> int:

@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 
 from ...common.time_slices import run_in_slices
-from ...common.worker_headers import DEAD_SUFFIX
+from ...jobs.names import dead_queue
 from ...model.eviction import as_job_of, evict
 from ...model.queues import BaseQueue, Entry
 from ..segments.segment import Segment
@@ -93,7 +93,7 @@ class Dropper:
             if positions[backlog] >= segment.end:
                 return
             queue = backlog.work_queue
-            if (dead := by_name.get((queue.vhost, queue.name + DEAD_SUFFIX))) is not None:
+            if (dead := by_name.get((queue.vhost, dead_queue(queue.name)))) is not None:
                 yield dead, dead.before(inf)
             yield backlog, self._retries.oldest_first(backlog)
             yield backlog, backlog.before(segment.end)
@@ -134,7 +134,7 @@ class Dropper:
         named = self._space.limits.drop_oldest
         with self._writer.lock:
             largest = largest_holder(self._writer.model)
-        if largest and largest[0].name in {each + DEAD_SUFFIX for each in named} - named:
+        if largest and largest[0].name in {*map(dead_queue, named)} - named:
             logger.warning("jobs are dropped, while %s", describe_holder(*largest, named))
 
     def _choose(self) -> tuple[dict[Backlog, int], Segment | None]:

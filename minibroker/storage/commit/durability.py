@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from ...errors import InternalError, LogError
+from ...jobs.names import OTHER
 from ...model.broker_model import BrokerModel
 from ...model.exchanges.delayed import DelayedExchange
 from ...model.queues import Queue
@@ -38,14 +39,14 @@ MAX_BACKLOGS_AT_OPENING = 10
 
 def _delay_timers(model: BrokerModel) -> Iterator[tuple[Timer, DelayedExchange | Queue]]:
     """Yield each delayed message exchange, delay queue and retry queue, with its timer."""
-    from ...model.jobs import waiting_place  # noqa: PLC0415 -- most openings have no overdue timer
+    from ...model.jobs import waiting_part  # noqa: PLC0415 -- most openings have no overdue timer
 
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
                 yield exchange.timer, exchange
         for queue in vhost.queues.values():
-            if isinstance(queue, Queue) and queue.head_timer and waiting_place(vhost, queue.name):
+            if isinstance(queue, Queue) and queue.head_timer and waiting_part(queue) != OTHER:
                 yield queue.head_timer, queue
 
 

@@ -9,7 +9,7 @@ from typing import TypeAlias
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
 from ...model.exchanges import DelayedExchange
-from ...model.jobs import waiting_place
+from ...model.jobs import waiting_part
 from ...model.message import Message
 from ...model.queues import BaseQueue, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, PageOrEntry
@@ -61,15 +61,15 @@ def describe_holder(holder: Holder, size: int, named: frozenset[str] | None) -> 
 
     `named` has the `drop_oldest` queues, or is `None` if dropping does not apply.
     """
-    place, amount = waiting_place(holder.vhost, holder.name), f"{size / 1e6:.1f} MB"
-    if place is not None and place.stage is not None:
-        return f"the delayed jobs of {place.work_queue!r} hold {amount}: cancel them or wait"
+    part, amount = waiting_part(holder), f"{size / 1e6:.1f} MB"
+    if part.stage:
+        return f"the delayed jobs of {part.work_queue!r} hold {amount}: cancel them or wait"
     if isinstance(holder, DelayedExchange):
         return f"exchange {holder.name!r} holds {amount} of delayed messages: delete it or wait"
     if isinstance(holder, Stream):
         return f"stream {holder.name!r} holds {amount}: shorten its retention"
     text = f"queue {holder.name!r} holds {amount}: consume or purge it"
-    name = holder.name if place is None else place.work_queue
+    name = part.work_queue or holder.name
     return text if named is None or name in named else f"{text}, or add {name!r} to drop_oldest"
 
 

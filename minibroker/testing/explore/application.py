@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...errors import ConnectionForced
+from ...jobs.headers import ORIGINAL_QUEUE
+from ...jobs.names import REPLY_QUEUE_PREFIX
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
@@ -159,7 +161,7 @@ class Application:
             in_fixture=not number,
             outlives_test=self.outlives_test(case.connection),
             is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
-            is_follow_up="x-original-queue" in message.headers or place.startswith("rpc-reply-"),
+            is_follow_up=ORIGINAL_QUEUE in message.headers or place.startswith(REPLY_QUEUE_PREFIX),
             has_confirms=channel._confirm_mode,
             in_transaction=channel._transaction is not None,
             auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,

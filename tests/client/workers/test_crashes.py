@@ -10,7 +10,7 @@ from itertools import product
 import pytest
 
 from minibroker import ManualClock
-from minibroker.common.worker_headers import CRASH_COUNT
+from minibroker.jobs.headers import CRASH_COUNT
 from minibroker_client import Queue, RemoteError
 from minibroker_client.workers import crashes
 from minibroker_client.workers.stalls import StallWatch

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker_client import DoNotRetry, Queue, RemoteError, RpcClient, Worker, aio
-from minibroker_client.workers import failures, jobs, stopping
+from minibroker_client.workers import failures, runner, stopping
 
 from ...support.platforms import requires
 from ...support.servers.process import ServerProcess
@@ -94,7 +94,7 @@ def interrupted_unless_zero(status):
 def test_interrupted_job_frees_its_slot_but_is_requeued_by_a_later_stop(
     broker, tmp_path, monkeypatch, kind
 ):
-    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    monkeypatch.setattr(runner, "STOP_LAG", 0.01)
     url = {"test broker": broker, "memory": f"memory://{tmp_path.name}", "file": tmp_path.as_uri()}
     worker = Worker(url[kind])
     worker.handler("jobs")(interrupted_unless_zero)
@@ -109,7 +109,7 @@ def test_interrupted_job_frees_its_slot_but_is_requeued_by_a_later_stop(
 
 
 def test_interrupted_job_without_a_slot_fails_if_no_stop_follows(broker, serve, monkeypatch):
-    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    monkeypatch.setattr(runner, "STOP_LAG", 0.01)
     monkeypatch.setitem(failures.STOP_LAG_BY_STATUS, 130, 0.05)
     serve(interrupted_unless_zero)
     publish(broker, 130)
@@ -118,7 +118,7 @@ def test_interrupted_job_without_a_slot_fails_if_no_stop_follows(broker, serve, 
 
 
 def test_interrupted_call_gets_its_error_without_the_long_wait(broker, serve, monkeypatch):
-    monkeypatch.setattr(jobs, "STOP_LAG", 0.01)
+    monkeypatch.setattr(runner, "STOP_LAG", 0.01)
     serve(interrupted_unless_zero)
     with RpcClient(broker) as client, pytest.raises(RemoteError, match="status 130"):
         client.call("jobs", 130, timeout=failures.CTRL_C_LAG / 2)

@@ -17,7 +17,7 @@ from minibroker.storage.segments.segment import is_segment
 from minibroker.testing import TestBroker
 from minibroker_client import DoNotRetry, RpcClient, Worker, aio
 from minibroker_client.exceptions import AccessRefused, ConnectionLost, NotSupported
-from minibroker_client.workers.rpc import job_control
+from minibroker_client.workers.sending import job_control
 
 from ...support.releases import ROOT
 from ...support.servers.shared import shared_server

@@ -81,7 +81,7 @@ def test_idle_worker_gets_an_overdue_message(
     broker, busy, serve, monkeypatch, max_wait, properties
 ):
     monkeypatch.setattr(sources, "REQUEST_WAIT", SHORT)
-    monkeypatch.setattr("minibroker_client.workers.jobs.Jobs._has_expired", lambda *_: False)
+    monkeypatch.setattr("minibroker_client.workers.runner.JobRunner._has_expired", lambda *_: False)
     busy(max_wait=max_wait)
     serve((received := []).append, "mail")
     publish(broker, 1, 2, routing_key="mail", **properties)

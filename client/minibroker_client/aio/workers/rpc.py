@@ -1,3 +1,3 @@
-"""The former path of `workers.rpc.client`."""
+"""The former path of `workers.sending.client`."""
 
-from ...workers.rpc.client import *  # noqa: F403 -- re-exports the whole module
+from ...workers.sending.client import *  # noqa: F403 -- re-exports the whole module

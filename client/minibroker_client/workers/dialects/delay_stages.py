@@ -27,7 +27,8 @@ from datetime import timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from minibroker.common.worker_headers import DUE, MAX_JOB_DELAY, STAGES, START, TIMER
+from minibroker.jobs.features import MAX_JOB_DELAY
+from minibroker.jobs.names import DUE, STAGES, START, TIMER, delay_prefix
 
 from ...aio.async_channel import Channel
 from ...exceptions import AccessRefused, PreconditionFailed
@@ -87,8 +88,7 @@ class DelayStages:
     async def _send(self, outgoing: Outgoing, messages: list[JobMessage], held: int) -> None:
         """Publish messages that spend the first `held` milliseconds in the timer exchange."""
         # A quorum queue expires only its next message, which depends on the priorities in it.
-        priority = outgoing.priority
-        prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
+        prefix = delay_prefix(self._queue, outgoing.priority)
         headers = {"x-delay": held} if held else None
         route = [TIMER if held else START, *stages_of(outgoing.delay - held), DUE]
         try:
@@ -96,27 +96,25 @@ class DelayStages:
                 await self._bind(channel, prefix, route)
             # The timer would return a mandatory message, because it routes it only later.
             await self._pool.send_batch(
-                ".".join(route), messages, f"{prefix}.{route[0]}", headers, mandatory=not held
+                ".".join(route), messages, prefix + route[0], headers, mandatory=not held
             )
         except AccessRefused as error:
             error.add_note(
-                f"A delay requires the configure, write and read permissions for '{prefix}.*'."
+                f"A delay requires the configure, write and read permissions for '{prefix}*'."
             )
             raise
 
     async def _bind(self, channel: Channel, prefix: str, route: list[str]) -> None:
-        new = [stage for stage in route if f"{prefix}.{stage}" not in self._declared]
+        new = [stage for stage in route if prefix + stage not in self._declared]
         for stage in new:
-            await self._declare(channel, f"{prefix}.{stage}", stage)
+            await self._declare(channel, prefix + stage, stage)
         # The confirm covers only the first stage. Binding each time detects deleted later ones.
         for stage, after in pairwise(route):
-            await channel.bind_queue(
-                f"{prefix}.{after}", f"{prefix}.{stage}", f"#.{stage}.{after}.#"
-            )
+            await channel.bind_queue(prefix + after, prefix + stage, f"#.{stage}.{after}.#")
         if TIMER in new:  # last, because a rejection closes the channel
             with suppress(AccessRefused, PreconditionFailed):  # only a purge requires this queue
-                await self._declare(channel, f"{prefix}.{TIMER}", DUE)
-        self._declared.update(f"{prefix}.{stage}" for stage in new)
+                await self._declare(channel, prefix + TIMER, DUE)
+        self._declared.update(prefix + stage for stage in new)
 
     async def _declare(self, channel: Channel, name: str, stage: str) -> None:
         if stage == TIMER:

@@ -1,31 +1,40 @@
-"""The blocking client's methods that list and change a queue's jobs."""
+"""The asyncio client's methods that list and change a queue's jobs."""
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Coroutine, Iterator
-from itertools import chain
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import replace
+from typing import Any, Generic, TypeAlias, TypeVar
 
-from minibroker.common.job_requests import JobState
+from minibroker.jobs.requests import STATES, WAITING, JobRequest, JobState, Operation, parse_states
 
+from ...exceptions import ConnectionLost
 from ...queue import Queue
-from .job_control import J, JobControl, JobPages, States
+from ..sessions import Session
+from .arguments import check_timeout, name_of
 from .job_info import DelayedJob, JobInfo
+from .requests import Requests
 
-T = TypeVar("T")
+J = TypeVar("J", bound=JobInfo)
+States: TypeAlias = JobState | Iterable[JobState] | None
+FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 4000
 
 
-class BlockingJobControl:
-    """The part of `RpcClient` that sends job requests."""
+class JobControl:
+    """The part of `aio.RpcClient` that sends job requests."""
 
     @abstractmethod
-    def _run(self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
-        """Run an operation of the asyncio client, and wait for its result."""
+    def _job_requests(self) -> Requests:
+        """Return the connection for job requests."""
 
-    def jobs(
-        self, queue: str | Queue, state: States = None, *, timeout: float | None = 30
-    ) -> Iterator[JobInfo]:
+    async def jobs(
+        self,
+        queue: str | Queue,
+        state: States = None,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> AsyncIterator[JobInfo]:
         """Iterate over a queue's jobs: the delayed, ready, running, retrying and failed ones.
 
         Jobs are fetched in pages. A list of more than 100 is not a snapshot, so a job that changes
@@ -40,11 +49,17 @@ class BlockingJobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
         """
-        return self._iterate(JobPages(JobInfo, queue, state, timeout))
+        pages = JobPages(JobInfo, queue, state, timeout)
+        while pages.has_more:
+            for job in await pages.fetch(self._job_requests()):
+                yield job
 
-    def delayed_jobs(
-        self, queue: str | Queue, *, timeout: float | None = 30
-    ) -> Iterator[DelayedJob]:
+    async def delayed_jobs(
+        self,
+        queue: str | Queue,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> AsyncIterator[DelayedJob]:
         """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
 
         The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
@@ -58,9 +73,17 @@ class BlockingJobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
+        pages = JobPages(DelayedJob, queue, "delayed", timeout)
+        while pages.has_more:
+            for job in await pages.fetch(self._job_requests()):
+                yield job
 
-    def job_counts(self, queue: str | Queue, *, timeout: float | None = 30) -> dict[JobState, int]:
+    async def job_counts(
+        self,
+        queue: str | Queue,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> dict[JobState, int]:
         """Return the number of a queue's jobs in each of the five states, without reading any job.
 
         Args:
@@ -71,9 +94,15 @@ class BlockingJobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        return self._run(lambda client: client.job_counts(queue, timeout=timeout))
+        return dict(await self._perform(JobRequest("count", name_of(queue)), timeout))
 
-    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    async def cancel(
+        self,
+        queue: str | Queue,
+        message_id: str,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> bool:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
@@ -94,9 +123,15 @@ class BlockingJobControl:
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
         """
-        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
+        return await self._change_job("cancel", queue, message_id, timeout)
 
-    def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    async def retry(
+        self,
+        queue: str | Queue,
+        message_id: str,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
         If several failed jobs have this ID, the oldest one is retried.
@@ -115,9 +150,15 @@ class BlockingJobControl:
             PreconditionFailed: The queue is full or missing, so the job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
         """
-        return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
+        return await self._change_job("retry", queue, message_id, timeout)
 
-    def discard(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    async def discard(
+        self,
+        queue: str | Queue,
+        message_id: str,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> bool:
         """Delete a failed job. If several have this ID, the oldest one is deleted.
 
         Args:
@@ -133,9 +174,15 @@ class BlockingJobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
-        return self._run(lambda client: client.discard(queue, message_id, timeout=timeout))
+        return await self._change_job("discard", queue, message_id, timeout)
 
-    def purge(self, queue: str | Queue, state: States = None, *, timeout: float | None = 30) -> int:
+    async def purge(
+        self,
+        queue: str | Queue,
+        state: States = None,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> int:
         """Delete all of a queue's waiting jobs: the delayed, ready and retrying ones.
 
         Args:
@@ -153,14 +200,55 @@ class BlockingJobControl:
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
-        return self._run(lambda client: client.purge(queue, state, timeout=timeout))
+        request = JobRequest("purge", name_of(queue), states=parse_states(state, WAITING))
+        return int(await self._perform(request, timeout))
 
-    def _iterate(self, pages: JobPages[J]) -> Iterator[J]:
-        async def next_page(client: JobControl) -> list[J]:
-            return await pages.fetch(client._job_requests())
+    async def _change_job(
+        self, operation: Operation, queue: str | Queue, message_id: str, seconds: float | None
+    ) -> bool:
+        if not message_id or not isinstance(message_id, str):
+            raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
+        return bool(await self._perform(JobRequest(operation, name_of(queue), message_id), seconds))
 
-        def later_jobs() -> Iterator[J]:
-            while pages.has_more:
-                yield from self._run(next_page)
+    async def _perform(self, request: JobRequest, seconds: float | None) -> Any:
+        """Send a request, again after each connection error, for at most `seconds`."""
+        check_timeout(seconds)
+        attempts = 0
 
-        return chain(self._run(next_page), later_jobs())  # the call raises, not the first `next`
+        async def attempt(session: Session) -> Any:
+            nonlocal attempts
+            attempts += 1
+            return await session.dialect.job_requests().perform(request)
+
+        jobs = f"job {request.message_id!r}" if request.message_id else "the jobs"
+        subject = f"the request to {request.operation} {jobs} in queue {request.queue!r}"
+        result = await self._job_requests().perform(
+            attempt, seconds, f"{subject} was not confirmed"
+        )
+        if attempts > 1 and not result:
+            raise ConnectionLost(f"{subject} was interrupted, and may have succeeded")
+        return result
+
+
+class JobPages(Generic[J]):
+    """The progress of one listing. Later pages are larger, to save requests."""
+
+    def __init__(
+        self, kind: type[J], queue: str | Queue, state: States, seconds: float | None
+    ) -> None:
+        check_timeout(seconds)
+        self.has_more, self._kind, self._seconds = True, kind, seconds
+        states = parse_states(state, STATES)
+        self._request = JobRequest("list", name_of(queue), states=states, count=FIRST_PAGE_SIZE)
+
+    async def fetch(self, requests: Requests) -> list[J]:
+        """Return the next page."""
+        failure = f"the jobs of queue {self._request.queue!r} were not listed"
+        return await requests.perform(self._attempt, self._seconds, failure)
+
+    async def _attempt(self, session: Session) -> list[J]:
+        request = self._request
+        jobs, after = await session.dialect.job_requests().perform(request)
+        self.has_more = after is not None
+        self._request = replace(request, count=min(4 * request.count, MAX_PAGE_SIZE), after=after)
+        return [self._kind(request.queue, each, session.connection._accept) for each in jobs]

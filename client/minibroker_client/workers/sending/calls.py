@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import uuid4
 
+from minibroker.jobs.names import REPLY_QUEUE_PREFIX
+
 from ...aio.async_channel import CONNECTION_ERRORS
 from ...aio.async_message import IncomingMessage
 from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
@@ -17,7 +19,6 @@ from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...protocol.shell import because_blocked
 from ..common import GRACE
 from ..failures import typical_of_stop
-from ..outcomes import REPLY_QUEUE_PREFIX
 from ..sessions import Session, Sessions
 from ..subscriptions import Consumers, Subscription
 

@@ -1,47 +1,31 @@
-"""The asyncio client's methods that list and change a queue's jobs."""
+"""The blocking client's methods that list and change a queue's jobs."""
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Iterable
-from dataclasses import replace
-from typing import Any, Generic, TypeAlias, TypeVar
+from collections.abc import Callable, Coroutine, Iterator
+from itertools import chain
+from typing import Any, TypeVar
 
-from minibroker.common.job_requests import (
-    STATES,
-    WAITING,
-    JobRequest,
-    JobState,
-    Operation,
-    parse_states,
-)
+from minibroker.jobs.requests import JobState
 
-from ...exceptions import ConnectionLost
 from ...queue import Queue
-from ..sessions import Session
-from .arguments import check_timeout, name_of
+from .job_control import J, JobControl, JobPages, States
 from .job_info import DelayedJob, JobInfo
-from .requests import Requests
 
-J = TypeVar("J", bound=JobInfo)
-States: TypeAlias = JobState | Iterable[JobState] | None
-FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 4000
+T = TypeVar("T")
 
 
-class JobControl:
-    """The part of `aio.RpcClient` that sends job requests."""
+class BlockingJobControl:
+    """The part of `RpcClient` that sends job requests."""
 
     @abstractmethod
-    def _job_requests(self) -> Requests:
-        """Return the connection for job requests."""
+    def _run(self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
+        """Run an operation of the asyncio client, and wait for its result."""
 
-    async def jobs(
-        self,
-        queue: str | Queue,
-        state: States = None,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> AsyncIterator[JobInfo]:
+    def jobs(
+        self, queue: str | Queue, state: States = None, *, timeout: float | None = 30
+    ) -> Iterator[JobInfo]:
         """Iterate over a queue's jobs: the delayed, ready, running, retrying and failed ones.
 
         Jobs are fetched in pages. A list of more than 100 is not a snapshot, so a job that changes
@@ -56,17 +40,11 @@ class JobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
         """
-        pages = JobPages(JobInfo, queue, state, timeout)
-        while pages.has_more:
-            for job in await pages.fetch(self._job_requests()):
-                yield job
+        return self._iterate(JobPages(JobInfo, queue, state, timeout))
 
-    async def delayed_jobs(
-        self,
-        queue: str | Queue,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> AsyncIterator[DelayedJob]:
+    def delayed_jobs(
+        self, queue: str | Queue, *, timeout: float | None = 30
+    ) -> Iterator[DelayedJob]:
         """Iterate over the jobs that were sent with a `delay` and are not in their queue yet.
 
         The earliest job comes first. Jobs are fetched in pages, so the result is not a snapshot.
@@ -80,17 +58,9 @@ class JobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        pages = JobPages(DelayedJob, queue, "delayed", timeout)
-        while pages.has_more:
-            for job in await pages.fetch(self._job_requests()):
-                yield job
+        return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
 
-    async def job_counts(
-        self,
-        queue: str | Queue,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> dict[JobState, int]:
+    def job_counts(self, queue: str | Queue, *, timeout: float | None = 30) -> dict[JobState, int]:
         """Return the number of a queue's jobs in each of the five states, without reading any job.
 
         Args:
@@ -101,15 +71,9 @@ class JobControl:
             NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        return dict(await self._perform(JobRequest("count", name_of(queue)), timeout))
+        return self._run(lambda client: client.job_counts(queue, timeout=timeout))
 
-    async def cancel(
-        self,
-        queue: str | Queue,
-        message_id: str,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> bool:
+    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
@@ -130,15 +94,9 @@ class JobControl:
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
         """
-        return await self._change_job("cancel", queue, message_id, timeout)
+        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
 
-    async def retry(
-        self,
-        queue: str | Queue,
-        message_id: str,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> bool:
+    def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
         If several failed jobs have this ID, the oldest one is retried.
@@ -157,15 +115,9 @@ class JobControl:
             PreconditionFailed: The queue is full or missing, so the job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
         """
-        return await self._change_job("retry", queue, message_id, timeout)
+        return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
 
-    async def discard(
-        self,
-        queue: str | Queue,
-        message_id: str,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> bool:
+    def discard(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Delete a failed job. If several have this ID, the oldest one is deleted.
 
         Args:
@@ -181,15 +133,9 @@ class JobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
-        return await self._change_job("discard", queue, message_id, timeout)
+        return self._run(lambda client: client.discard(queue, message_id, timeout=timeout))
 
-    async def purge(
-        self,
-        queue: str | Queue,
-        state: States = None,
-        *,
-        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
-    ) -> int:
+    def purge(self, queue: str | Queue, state: States = None, *, timeout: float | None = 30) -> int:
         """Delete all of a queue's waiting jobs: the delayed, ready and retrying ones.
 
         Args:
@@ -207,55 +153,14 @@ class JobControl:
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
-        request = JobRequest("purge", name_of(queue), states=parse_states(state, WAITING))
-        return int(await self._perform(request, timeout))
+        return self._run(lambda client: client.purge(queue, state, timeout=timeout))
 
-    async def _change_job(
-        self, operation: Operation, queue: str | Queue, message_id: str, seconds: float | None
-    ) -> bool:
-        if not message_id or not isinstance(message_id, str):
-            raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
-        return bool(await self._perform(JobRequest(operation, name_of(queue), message_id), seconds))
+    def _iterate(self, pages: JobPages[J]) -> Iterator[J]:
+        async def next_page(client: JobControl) -> list[J]:
+            return await pages.fetch(client._job_requests())
 
-    async def _perform(self, request: JobRequest, seconds: float | None) -> Any:
-        """Send a request, again after each connection error, for at most `seconds`."""
-        check_timeout(seconds)
-        attempts = 0
+        def later_jobs() -> Iterator[J]:
+            while pages.has_more:
+                yield from self._run(next_page)
 
-        async def attempt(session: Session) -> Any:
-            nonlocal attempts
-            attempts += 1
-            return await session.dialect.job_requests().perform(request)
-
-        jobs = f"job {request.message_id!r}" if request.message_id else "the jobs"
-        subject = f"the request to {request.operation} {jobs} in queue {request.queue!r}"
-        result = await self._job_requests().perform(
-            attempt, seconds, f"{subject} was not confirmed"
-        )
-        if attempts > 1 and not result:
-            raise ConnectionLost(f"{subject} was interrupted, and may have succeeded")
-        return result
-
-
-class JobPages(Generic[J]):
-    """The progress of one listing. Later pages are larger, to save requests."""
-
-    def __init__(
-        self, kind: type[J], queue: str | Queue, state: States, seconds: float | None
-    ) -> None:
-        check_timeout(seconds)
-        self.has_more, self._kind, self._seconds = True, kind, seconds
-        states = parse_states(state, STATES)
-        self._request = JobRequest("list", name_of(queue), states=states, count=FIRST_PAGE_SIZE)
-
-    async def fetch(self, requests: Requests) -> list[J]:
-        """Return the next page."""
-        failure = f"the jobs of queue {self._request.queue!r} were not listed"
-        return await requests.perform(self._attempt, self._seconds, failure)
-
-    async def _attempt(self, session: Session) -> list[J]:
-        request = self._request
-        jobs, after = await session.dialect.job_requests().perform(request)
-        self.has_more = after is not None
-        self._request = replace(request, count=min(4 * request.count, MAX_PAGE_SIZE), after=after)
-        return [self._kind(request.queue, each, session.connection._accept) for each in jobs]
+        return chain(self._run(next_page), later_jobs())  # the call raises, not the first `next`

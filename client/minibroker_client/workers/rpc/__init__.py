@@ -1,1 +1,0 @@
-"""The caller's side: `client` has the public class, which uses `calls` and `sending`."""

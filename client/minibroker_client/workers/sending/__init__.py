@@ -1,0 +1,1 @@
+"""The caller's side: `client` has the public class, which uses `calls` and `sender`."""
