@@ -6,10 +6,10 @@ python examples/job_status.py 'file:queues?shared=true' uploads retry 3f2a9c
 
 import sys
 
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 url, queue, *command = sys.argv[1:]
-with RpcClient(url) as client:
+with JobClient(url) as client:
     if command:
         action = {"retry": client.retry, "cancel": client.cancel, "discard": client.discard}
         if not action[command[0]](queue, command[1]):

@@ -31,8 +31,8 @@ def fibonacci(number: int) -> int:
 
 async def ask(numbers: list[int]) -> None:
     """Call the function for all numbers at once, and print the results."""
-    async with aio.RpcClient(URL, raises=[ValueError]) as rpc:
-        calls = [rpc.call("fibonacci", number, timeout=60) for number in numbers]
+    async with aio.JobClient(URL, raises=[ValueError]) as client:
+        calls = [client.call("fibonacci", number, timeout=60) for number in numbers]
         for number, result in zip(numbers, await asyncio.gather(*calls), strict=True):
             print(f"fibonacci({number}) = {result}")
 

@@ -45,7 +45,7 @@ BRIDGES = {"source": "from", "target": "to"}
 """The link settings that have a different name in a configuration file."""
 TRANSPORTS = """
 Pass these options as `transport_options={…}` to `Connection`, `aio.connect`, `Worker` or
-`RpcClient`, as the `source_options` and `target_options` of a [bridge](../embedding/bridges.md)
+`JobClient`, as the `source_options` and `target_options` of a [bridge](../embedding/bridges.md)
 link, or [in the URL](#options-in-urls).
 
 Each transport reads only its own options, so one dict can serve several backends. An unknown option
@@ -101,7 +101,7 @@ ENTRY_POINTS = """
 - `Connection.connect()`, `Worker.start()` and `aio.connect` try each URL once.
 - As in Kombu, `max_retries` and `connect_retries_timeout` do not end `ensure_connection`, `ensure`
   or a `ConsumerMixin`. These have their own limits, and otherwise warn at the first failure.
-- A `Worker` or `RpcClient` counts a round of all URLs as one attempt for `max_retries`.
+- A `Worker` or `JobClient` counts a round of all URLs as one attempt for `max_retries`.
 - A bridge logs an exception from `errback` or `callback`, and continues.
 
 These options are ignored with a `UsageWarning`:

@@ -31,7 +31,7 @@ BUNDLED = {
 """The required packages and one driver. Analysing all installed packages would take minutes."""
 PROGRAM = """
 from minibroker import Broker
-from minibroker_client import Connection, RpcClient, Worker, aio
+from minibroker_client import Connection, JobClient, Worker, aio
 
 SHARED = "file:shared?shared=true&connect_timeout=60"
 
@@ -58,7 +58,7 @@ if __name__ == "__main__":
                 asyncio.run(declare(url))
     from minibroker.shared import stop_if_idle
     stop_if_idle("shared")
-    with worker, RpcClient("memory://") as rpc:
+    with worker, JobClient("memory://") as rpc:
         assert rpc.call("square", 7) == 49
     print("works")
 """

@@ -11,9 +11,9 @@ from minibroker_client import (
     Connection,
     Consumer,
     Exchange,
+    JobClient,
     Producer,
     Queue,
-    RpcClient,
     Worker,
     aio,
 )
@@ -169,7 +169,7 @@ def test_uninstrument_restores_the_client() -> None:
 
 
 def test_sent_jobs_carry_the_callers_trace(spans: Spans) -> None:
-    with Connection("memory://traced") as connection, RpcClient("memory://traced") as rpc:
+    with Connection("memory://traced") as connection, JobClient("memory://traced") as rpc:
         with spans.tracer.start_as_current_span("web") as span:
             rpc.send("sent", 0)
             rpc.send_many("sent", [1, 2])
@@ -182,14 +182,14 @@ def test_sent_jobs_carry_the_callers_trace(spans: Spans) -> None:
 def test_a_workers_handler_continues_the_callers_trace(spans: Spans) -> None:
     worker = Worker("memory://traced")
     worker.handler("jobs")(lambda _: str(trace.get_current_span().get_span_context().trace_id))
-    with worker, RpcClient(worker.url) as rpc, spans.tracer.start_as_current_span("web") as span:
+    with worker, JobClient(worker.url) as rpc, spans.tracer.start_as_current_span("web") as span:
         assert rpc.call("jobs", 1) == str(span.get_span_context().trace_id)
 
 
 def test_each_failed_attempt_of_a_handler_has_an_error_span(spans: Spans) -> None:
     worker, divisors = Worker("memory://traced"), iter([0, 1, 0, 0])
     worker.handler("jobs", retries=1, backoff=0)(lambda number: number / next(divisors))
-    with worker, RpcClient(worker.url, raises=[ZeroDivisionError]) as rpc:
+    with worker, JobClient(worker.url, raises=[ZeroDivisionError]) as rpc:
         rpc.call("jobs", 1)
         with pytest.raises(ZeroDivisionError):
             rpc.call("jobs", 2)

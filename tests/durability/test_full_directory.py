@@ -15,7 +15,7 @@ from minibroker import Broker, Properties, shared
 from minibroker.cli import main
 from minibroker.common.file_urls import file_url
 from minibroker.storage.segments.reserve import DiskReserve
-from minibroker_client import Connection, Queue, RpcClient, Worker, aio, exceptions
+from minibroker_client import Connection, JobClient, Queue, Worker, aio, exceptions
 from minibroker_client.aio.shells import sockets
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.transport import socket_connection
@@ -271,7 +271,7 @@ def worker_with_rpc_client(full, delay=None):
     def handle(body):
         client.send("results", body, delay=delay)
 
-    with RpcClient(full.url) as client, running(full.url, handle):
+    with JobClient(full.url) as client, running(full.url, handle):
         wait_until(lambda: full.count("results") == BACKLOG and not full.count("jobs"))
 
 
@@ -286,7 +286,7 @@ def worker_with_connection(full):
 
 def worker_with_coroutine(full):
     async def handle(body):
-        async with aio.RpcClient(full.url) as client:
+        async with aio.JobClient(full.url) as client:
             await client.send("results", body)
 
     with running(full.url, handle):
@@ -456,7 +456,7 @@ def test_output_that_can_never_fit_is_rejected_without_waiting(full):
     ("concurrency", "parts", "in_bulk"), [(1, 2, False), (3, 4, False), (3, 4, True)]
 )
 def test_pipeline_with_larger_intermediate_messages_drains(full, concurrency, parts, in_bulk):
-    worker, client, finished = Worker(full.url, concurrency=concurrency), RpcClient(full.url), []
+    worker, client, finished = Worker(full.url, concurrency=concurrency), JobClient(full.url), []
 
     @worker.handler("jobs")
     def split(body):
@@ -479,7 +479,7 @@ def test_blocked_job_gets_an_error_that_names_the_limit(full):
             [client.send("results", job.body, timeout=4 * SHORT) for _ in range(100)]
         return str(raised.value)
 
-    with Connection(full.url) as connection, RpcClient(full.url) as client:
+    with Connection(full.url) as connection, JobClient(full.url) as client:
         job = connection.channel().get("jobs")
         wait_until(lambda: "disk_limit of 1000000" in error())
 
@@ -527,7 +527,7 @@ def flush_outbox(url):
 
 
 def send(url, delay=None):
-    with RpcClient(url) as client:
+    with JobClient(url) as client:
         client.send("results", b"", delay=delay, timeout=4 * SHORT)
 
 
@@ -536,7 +536,7 @@ def send_with_delay(url):
 
 
 def call(url):
-    with RpcClient(url) as client:
+    with JobClient(url) as client:
         client.call("results", b"", timeout=4 * SHORT)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.common.file_urls import file_url
-from minibroker_client import RpcClient, Worker
+from minibroker_client import JobClient, Worker
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ..support.waiting import TIMEOUT, wait_until
@@ -44,7 +44,7 @@ def test_newest_jobs_run_after_an_outage(url):
             raise ConnectionError("the network is down")
         done.add(int(job))
 
-    with RpcClient(url) as client, worker:
+    with JobClient(url) as client, worker:
         for number in NUMBERS:
             client.send("jobs", body(number), timeout=TIMEOUT)
             assert tried.acquire(timeout=TIMEOUT)
@@ -58,7 +58,7 @@ def test_stalled_bridge_does_not_block_senders_and_then_forwards_its_messages(ur
     with ExitStack() as stack:
         central = stack.enter_context(Broker())
         central.connect().channel().declare_queue("jobs")
-        client = stack.enter_context(RpcClient(url))
+        client = stack.enter_context(JobClient(url))
         client.send("jobs", body(0))
         link = BridgeLink(
             name="up", source=url, queue="jobs", target=central, exchange="",

@@ -10,7 +10,7 @@ from minibroker.model.client_errors import MAX_GROUPS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp1.frames import SASL, SASL_HEADER, frame
 from minibroker.wire.amqp1.records import SaslInit
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 from ..server import pair
 from ..server.amqp1 import amqp1_pair
@@ -114,7 +114,7 @@ def test_an_error_is_listed_with_its_kind(broker, api, cause, kind, text):
 @pytest.mark.parametrize("is_in_process", [True, False])
 def test_a_sender_that_accepts_an_existing_queue_causes_no_warning(broker, api, is_in_process):
     broker.connect().channel().declare_queue("jobs", durable=True, arguments={"x-max-length": 9})
-    with broker.listen(port=0) as server, RpcClient(broker if is_in_process else server.url) as rpc:
+    with broker.listen(port=0) as server, JobClient(broker if is_in_process else server.url) as rpc:
         rpc.send("jobs", 1, delay=1)
     assert {row["kind"] for row in api.get("/client-errors")} == {"passive"}
 

@@ -21,7 +21,7 @@ from minibroker_client.mixins import ConsumerMixin
 from minibroker_client.pidbox import Mailbox
 from minibroker_client.protocol import deadlines
 from minibroker_client.transport import socket_connection
-from minibroker_client.workers import RpcClient
+from minibroker_client.workers import JobClient
 
 from ..support.waiting import TIMEOUT, wait_until
 from .processes import posix_only, start
@@ -277,7 +277,7 @@ def test_an_asyncio_publish_ends_after_its_timeout(server, url, stall, confirm):
 
 @each_stall
 def test_an_rpc_call_ends_after_its_timeout(server, url, stall):
-    with RpcClient(url) as client, stall(server), pytest.raises(TimeoutError):
+    with JobClient(url) as client, stall(server), pytest.raises(TimeoutError):
         client.call("nowhere", 1, timeout=10 * SHORT)
 
 

@@ -1,4 +1,4 @@
-"""Compares `RpcClient.send` and `Worker` with Procrastinate, on one PostgreSQL server.
+"""Compares `JobClient.send` and `Worker` with Procrastinate, on one PostgreSQL server.
 
 Each library runs in its own process, with bodies that differ. Every commit waits for a sync, except
 MiniBroker's acks. A drain includes the start and the stop of the worker.

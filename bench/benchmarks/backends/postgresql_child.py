@@ -12,7 +12,7 @@ from importlib import import_module
 from itertools import islice
 from typing import Any
 
-from minibroker_client import Connection, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Worker
 
 from ...harness.messages import as_dicts
 
@@ -20,10 +20,10 @@ Handler = Callable[[Any], None]
 
 
 class MiniBroker:
-    """The blocking `RpcClient` and `Worker`, with their default settings."""
+    """The blocking `JobClient` and `Worker`, with their default settings."""
 
     def __init__(self, url: str, handler: Handler, concurrency: int) -> None:
-        self._url, self._client = url, RpcClient(url)
+        self._url, self._client = url, JobClient(url)
         self._worker = Worker(url, concurrency=concurrency)
         self._worker.handler("jobs")(handler)
         self._client.send("jobs", {})

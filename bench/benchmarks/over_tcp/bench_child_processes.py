@@ -13,7 +13,7 @@ from functools import partial
 from subprocess import PIPE, Popen
 from typing import TYPE_CHECKING
 
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 from ...harness.race import Contender, Race
 from ...peers.libraries import cpu_bound_worker
@@ -29,7 +29,7 @@ ROUNDS = 7
 
 def bench_cpu_bound_handler(brokers: Brokers, run_race: RunRace, sized: Sized) -> None:
     url, number = brokers.minibroker().url, sized(CALLS)
-    with ExitStack() as stack, RpcClient(url) as rpc, ThreadPoolExecutor(CALLERS) as callers:
+    with ExitStack() as stack, JobClient(url) as rpc, ThreadPoolExecutor(CALLERS) as callers:
 
         def contender(name: str, processes: int) -> Contender:
             queue = f"squares-{processes}"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 from ...conftest import repeat
 from ...harness.race import Result, Spread
@@ -34,10 +34,10 @@ def bench_first_page_and_counts(
 ) -> None:
     """Count a million jobs in a reopened data directory, and decode the first 100."""
     number, (queue, delay) = sized(1_000_000), STATES[state]
-    with RpcClient(f"{directory.as_uri()}?fsync=never") as client:
+    with JobClient(f"{directory.as_uri()}?fsync=never") as client:
         client.send_many(queue, ({"order": each} for each in range(number)), delay=delay)
     milliseconds: list[float] = []
-    with RpcClient(directory.as_uri()) as client:
+    with JobClient(directory.as_uri()) as client:
         client.job_counts("another queue")  # opens the directory
 
         def show() -> None:

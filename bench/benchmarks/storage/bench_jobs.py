@@ -1,4 +1,4 @@
-"""Compares `RpcClient.send`, `send_many`, and `send` with a `Worker` with huey on SQLite.
+"""Compares `JobClient.send`, `send_many`, and `send` with a `Worker` with huey on SQLite.
 
 Each library runs in its own process, serializes bodies that differ, and syncs before a call
 returns. The CPU time is that of all threads, and of the broker process of a shared directory.

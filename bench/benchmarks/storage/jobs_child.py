@@ -22,11 +22,11 @@ Handler = Callable[[Any], None]
 
 
 class MiniBroker:
-    """`RpcClient` and `Worker` with their default settings."""
+    """`JobClient` and `Worker` with their default settings."""
 
     def __init__(self, url: str, handler: Handler) -> None:
         self._library = library = import_module("minibroker_client")
-        self._url, self._handler, self._client = url, handler, library.RpcClient(url)
+        self._url, self._handler, self._client = url, handler, library.JobClient(url)
         self._client.send("jobs", {})
 
     def send(self, bodies: list[Any]) -> None:

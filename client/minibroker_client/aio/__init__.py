@@ -30,17 +30,22 @@ from .async_queue import Queue, QueueIterator
 from .connecting import connect
 
 if TYPE_CHECKING:
-    from ..workers.sending.client import RpcClient
+    from ..workers.sending.client import JobClient, RpcClient
     from ..workers.worker import Worker
 
 __all__ = [
-    "Channel", "Connection", "Exchange", "IncomingMessage", "Producer", "Queue", "QueueIterator",
-    "RpcClient", "Worker", "connect",
+    "Channel", "Connection", "Exchange", "IncomingMessage", "JobClient", "Producer", "Queue",
+    "QueueIterator", "RpcClient", "Worker", "connect",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # the workers import this package, so they are loaded on first use
     __getattr__ = lazy_getattr(
-        __name__, {"RpcClient": "..workers.sending.client", "Worker": "..workers.worker"}
+        __name__,
+        {
+            "JobClient": "..workers.sending.client",
+            "RpcClient": "..workers.sending.client",
+            "Worker": "..workers.worker",
+        },
     )
 
 

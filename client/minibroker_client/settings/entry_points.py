@@ -70,7 +70,7 @@ ASYNCIO = EntryPoint("aio.connect", (
               lambda value, settings: value and not (settings.recover or settings.buffer)),
     _NO_MANAGER,
 ), {})  # fmt: skip
-WORKER = EntryPoint("a Worker or RpcClient", (
+WORKER = EntryPoint("a Worker or JobClient", (
     *_ALWAYS_RELIABLE,
     Exclusion(("confirm_window",), "it waits for the broker to confirm each message", _is_on),
     _NO_MANAGER,

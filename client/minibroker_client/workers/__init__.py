@@ -1,4 +1,4 @@
-"""The worker and the RPC client, which are built on the asyncio client.
+"""The worker and the job client, which are built on the asyncio client.
 
 This package exports the blocking classes, and `minibroker_client.aio` exports the asyncio ones.
 docs/design/client.md explains the design.
@@ -12,7 +12,11 @@ docs/design/client.md explains the design.
   decode, and `dialects` has the differences between RabbitMQ, data directories and backends.
 """
 
-from .blocking import RpcClient, Worker
+from .blocking import Worker
+from .sending.blocking_client import JobClient
 from .sending.job_info import DelayedJob, JobInfo
 
-__all__ = ["DelayedJob", "JobInfo", "RpcClient", "Worker"]
+RpcClient = JobClient
+"""Another name for `JobClient`."""
+
+__all__ = ["DelayedJob", "JobClient", "JobInfo", "RpcClient", "Worker"]

@@ -1,4 +1,4 @@
-"""The confirm channels on which workers and RPC clients publish and declare."""
+"""The confirm channels on which workers and job clients publish and declare."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The keyword arguments that workers and RPC clients pass on, as types and at run time."""
+"""The keyword arguments that workers and job clients pass on, as types and at run time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class ConnectionOptions(TypedDict, total=False):
 
 
 class CallOptions(TypedDict, total=False):
-    """The arguments of `RpcClient.call`, apart from `result_type`."""
+    """The arguments of `JobClient.call`, apart from `result_type`."""
 
     timeout: float | None
     headers: Mapping[str, Any] | None

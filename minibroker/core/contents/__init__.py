@@ -289,7 +289,7 @@ class Contents:
         count: int = DEFAULT_PAGE_SIZE,
         after: str | None = None,
     ) -> Peek:
-        """List the jobs that `RpcClient.send` has delayed for a queue, earliest due time first.
+        """List the jobs that `JobClient.send` has delayed for a queue, earliest due time first.
 
         Args:
             queue: The work queue, which need not exist.

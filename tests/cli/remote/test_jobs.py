@@ -3,7 +3,7 @@
 import pytest
 
 from minibroker import Properties
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 from .conftest import Command
 
@@ -14,7 +14,7 @@ def test_delayed_jobs_are_counted_listed_and_cancelled(kind, request, tmp_path, 
         url, cli = tmp_path.as_uri(), Command(tmp_path.as_uri(), capsys)
     else:
         url, cli = request.getfixturevalue("broker"), request.getfixturevalue("cli")
-    with RpcClient(url) as rpc:
+    with JobClient(url) as rpc:
         rpc.send("jobs", "later", delay=8192, message_id="b\x1b[2J")
         rpc.send("jobs", {"order": 7}, delay=4096, message_id="a/1")
     titles, jobs, *_ = cli("queues")
@@ -30,7 +30,7 @@ def test_delayed_jobs_are_counted_listed_and_cancelled(kind, request, tmp_path, 
 
 def test_jobs_are_listed_by_state_retried_discarded_and_purged(cli, broker):
     failure = {"x-original-queue": "jobs", "x-attempts": 3, "x-exception-type": "OSError"}
-    with RpcClient(broker) as rpc:
+    with JobClient(broker) as rpc:
         ready = rpc.send("jobs", "now")
         rpc.send("jobs", "later", delay=4096)
         rpc.send("jobs.dead", 0, message_id="b")
@@ -66,7 +66,7 @@ def test_read_permission_is_required(cli, broker):
 
 
 def test_delayed_jobs_of_a_deleted_queue_can_be_listed_and_cancelled(cli, broker):
-    with RpcClient(broker) as rpc:
+    with JobClient(broker) as rpc:
         rpc.send("jobs", "later", delay=4096, message_id="a")
     broker.connect().channel().delete_queue("jobs")
     assert len(cli("delayed", "jobs")) == 2

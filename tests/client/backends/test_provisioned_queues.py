@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from minibroker_client import Connection, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Worker
 from minibroker_client.exceptions import NotSupported
 
 from ...support.servers.kinds import create_server
@@ -70,7 +70,7 @@ def test_a_worker_whose_queue_is_missing_is_not_healthy(account, caplog):
 def test_a_call_fails_at_once_because_it_cannot_create_its_reply_queue(account):
     url, options = account
     with (
-        RpcClient(url, transport_options=options) as client,
+        JobClient(url, transport_options=options) as client,
         pytest.raises(NotSupported, match="must create a queue for its replies"),
     ):
         client.call("jobs", "job", timeout=TIMEOUT)

@@ -145,7 +145,7 @@ def test_a_publish_is_stored_until_kombus_consumer_starts(system):
 
 def test_an_rpc_client_calls_an_idle_kombu_server(system):
     requests = system.kombu_queue("double", kombu.Exchange("maths"), "key")
-    rpc = ours.RpcClient(system.url, transport_options=system.options)
+    rpc = ours.JobClient(system.url, transport_options=system.options)
     with ThreadPoolExecutor(1) as pool, rpc:
         call = pool.submit(rpc.call, "double", 21, timeout=TIMEOUT)
         request = take(requests).properties

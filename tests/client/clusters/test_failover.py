@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from minibroker_client import RpcClient, Worker
+from minibroker_client import JobClient, Worker
 
 from ...support.servers.clusters.mongodb import MongoReplicaSet
 from ...support.servers.clusters.nats import NatsCluster
@@ -31,7 +31,7 @@ def calls_before_and_after(cluster, victim, survivor):
     """Check an RPC client whose reply queue is on the RabbitMQ node that the block kills."""
     worker = Worker(survivor.url)
     worker.handler("double")(lambda number: 2 * number)
-    with worker, RpcClient(cluster.url([victim, survivor])) as rpc:
+    with worker, JobClient(cluster.url([victim, survivor])) as rpc:
         assert rpc.call("double", 1, timeout=TIMEOUT) == 2
         yield
         assert rpc.call("double", 2, timeout=TIMEOUT) == 4

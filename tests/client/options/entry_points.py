@@ -124,7 +124,7 @@ async def work(run):
 
 
 async def call(run):
-    async with aio.RpcClient(run.url, transport_options=run.options) as rpc:
+    async with aio.JobClient(run.url, transport_options=run.options) as rpc:
         run.begin_outage()
         run.started.set()
         await rpc.call("missing", "", timeout=None)

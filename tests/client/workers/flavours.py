@@ -25,7 +25,7 @@ class InLoop:
 
 
 class Flavour(ExitStack):
-    """Creates workers and RPC clients, and stops them on exit."""
+    """Creates workers and job clients, and stops them on exit."""
 
     def __init__(self, name):
         super().__init__()
@@ -43,7 +43,7 @@ class Flavour(ExitStack):
         return worker
 
     def rpc(self, url, **options):
-        return self.enter_context(closing(self._create("RpcClient", url, options)))
+        return self.enter_context(closing(self._create("JobClient", url, options)))
 
 
 class Gate:

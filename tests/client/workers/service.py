@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 
-from minibroker_client import DoNotRetry, RpcClient, Worker, aio
+from minibroker_client import DoNotRetry, JobClient, Worker, aio
 from minibroker_client.workers import running, stop_deadlines
 from minibroker_client.workers.execution import processes
 
@@ -84,7 +84,7 @@ ACTIONS = {
     "models": lambda: models,
     "crash": lambda: fork() and os._exit(3),
     "lock": threading.Lock,
-    "send": lambda: RpcClient("memory://other").send("jobs", 1),
+    "send": lambda: JobClient("memory://other").send("jobs", 1),
     "generator": lambda: (each for each in models),
     **{each.__name__: each for each in (terminate_fork, decline, hold_gil, trace_id)},
 }

@@ -97,7 +97,7 @@ class Simulation:
 
     async def run(self, ticks):
         self.now = asyncio.get_running_loop().time
-        async with aio.RpcClient(self.broker) as self.client, self.tasks:
+        async with aio.JobClient(self.broker) as self.client, self.tasks:
             for host in self.hosts:
                 await self.start(host)
             for tick in count():

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Queue, Worker
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
 from ...support.waiting import TIMEOUT, wait_until
@@ -22,7 +22,7 @@ MILLISECOND = timedelta(milliseconds=1)
 
 @pytest.fixture
 def rpc(broker):
-    with RpcClient(broker.url) as rpc:
+    with JobClient(broker.url) as rpc:
         yield rpc
 
 
@@ -93,7 +93,7 @@ def test_delay_continues_after_a_restart(broker, rpc):
 @pytest.mark.parametrize("profile", PROFILES)
 @pytest.mark.parametrize(("days", "closed"), [(3, 1), (3, 4), (365, 30)])
 def test_delay_elapses_while_a_data_directory_is_closed(tmp_path, profile, days, closed):
-    with Broker(data=tmp_path, profile=profile) as broker, RpcClient(broker) as rpc:
+    with Broker(data=tmp_path, profile=profile) as broker, JobClient(broker) as rpc:
         rpc.send("jobs", 1, delay=timedelta(days=days), headers={"tenant": "a"})
     clock = ManualClock(time.time_ns() // 1_000_000)
     clock.advance(timedelta(days=closed))
@@ -110,7 +110,7 @@ def test_delay_elapses_while_a_data_directory_is_closed(tmp_path, profile, days,
 def test_delay_elapses_while_the_server_of_a_data_directory_is_down(tmp_path, scheme):
     with Broker(data=tmp_path) as broker:
         url = broker.listen("127.0.0.1").url.replace("amqp", scheme)
-        with RpcClient(url) as rpc:
+        with JobClient(url) as rpc:
             rpc.send("jobs", 1, delay=timedelta(days=365))
     clock = ManualClock(time.time_ns() // 1_000_000)
     clock.advance(timedelta(days=365, minutes=1))
@@ -120,7 +120,7 @@ def test_delay_elapses_while_the_server_of_a_data_directory_is_down(tmp_path, sc
 
 
 def test_retry_delay_elapses_while_a_data_directory_is_closed(tmp_path):
-    with Broker(data=tmp_path) as broker, RpcClient(broker) as rpc:
+    with Broker(data=tmp_path) as broker, JobClient(broker) as rpc:
         worker = Worker(broker)
         worker.handler("jobs", retries=1, backoff=3600)(fail)
         with worker:
@@ -139,7 +139,7 @@ def test_user_who_may_use_only_the_stages_can_still_delay(tmp_path, caplog):
         broker.set_permissions("ann", configure=r"^jobs(\.delay\.(start|\d+m?s|due))?$")
         url = broker.listen("127.0.0.1").url.replace("guest:guest@", "")
         url = url.replace("//", "//ann:secret@")
-        with RpcClient(url) as rpc:
+        with JobClient(url) as rpc:
             rpc.send("jobs", 1, delay=3)
         broker.clock.advance(3)
         assert bodies(url) == [1]
@@ -148,7 +148,7 @@ def test_user_who_may_use_only_the_stages_can_still_delay(tmp_path, caplog):
 
 @pytest.mark.parametrize("obstacle", ["queue limit", "name in use"])
 def test_delay_does_not_require_the_queue_of_its_timer(tmp_path, obstacle):
-    with Broker(data=tmp_path, clock=ManualClock()) as broker, RpcClient(broker) as rpc:
+    with Broker(data=tmp_path, clock=ManualClock()) as broker, JobClient(broker) as rpc:
         if obstacle == "queue limit":
             broker.set_limits(queues=2)
         else:
@@ -162,7 +162,7 @@ def test_delay_does_not_require_the_queue_of_its_timer(tmp_path, obstacle):
 @pytest.mark.parametrize("query", ["", pytest.param("?shared=true", marks=pytest.mark.integration)])
 def test_file_url_delays_without_stages_and_restores_a_deleted_exchange(tmp_path, query):
     url = tmp_path.as_uri() + query
-    with RpcClient(url) as rpc, Connection(url) as connection:
+    with JobClient(url) as rpc, Connection(url) as connection:
         jobs = connection.SimpleQueue("jobs")
         for body in range(2):
             rpc.send("jobs", body, delay=0.003)
@@ -206,7 +206,7 @@ def test_real_server_delivers_by_due_time_after_the_queue_was_deleted(kind):
             url, options = stack.enter_context(rabbitmq_vhost()), {}
         else:
             url, options = url_of(shared_server(kind)), {"prefix": f"t{secrets.token_hex(6)}"}
-        rpc = stack.enter_context(RpcClient(url, transport_options=options))
+        rpc = stack.enter_context(JobClient(url, transport_options=options))
         rpc.send("jobs", "deleted")
         with Connection(url, transport_options=options) as connection:
             connection.default_channel.delete_queue("jobs")

@@ -18,7 +18,7 @@ from contextlib import suppress
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import Error, connection
-from minibroker_client import RpcClient, Worker
+from minibroker_client import JobClient, Worker
 from minibroker_client.workers.execution import django_connections
 
 place, django_connections.CHECK_INTERVAL = sys.argv[1], 0
@@ -52,7 +52,7 @@ if "coroutine" in place:
 else:
     worker.handler("jobs")(query)
 if __name__ == "__main__":
-    with worker, RpcClient("memory://") as client:
+    with worker, JobClient("memory://") as client:
         if not has_initializer:
             client.call("jobs", "set up")
         for event in ("count", "error", "restart"):

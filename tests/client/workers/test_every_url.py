@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from minibroker_client import Connection, DoNotRetry, Queue, RemoteError, RpcClient
+from minibroker_client import Connection, DoNotRetry, JobClient, Queue, RemoteError
 from minibroker_client.backends.core.channel import RemoteChannel
 from minibroker_client.exceptions import LeaseLost
 
@@ -178,7 +178,7 @@ def test_every_message_is_answered_or_dead_lettered(target, pool):
 @pytest.mark.sample("redis", "shared")
 @pytest.mark.parametrize("kind", ["memory", "file", *SERVER_KINDS])
 def test_send_many_keeps_the_order(url):
-    with RpcClient(url) as client:
+    with JobClient(url) as client:
         ids = client.send_many("jobs", range(60))
         ids += client.send_many("jobs", range(60, 70), delay=0.01)
     received = []
@@ -238,8 +238,8 @@ def test_jobs_stay_in_their_queues_and_take_turns(url):
 
 UNCLOSED = """
 import sys, threading
-from minibroker_client import RpcClient, Worker
-client, worker = RpcClient(sys.argv[1]), Worker(sys.argv[1], concurrency=2)
+from minibroker_client import JobClient, Worker
+client, worker = JobClient(sys.argv[1]), Worker(sys.argv[1], concurrency=2)
 started = threading.Event()
 worker.handler("jobs")(lambda _: (started.set(), threading.Event().wait()))
 worker.handler("echo")(str)
@@ -361,7 +361,7 @@ def test_examples_answer_calls_and_exit_on_sigterm(url, tmp_path):
         servers = [start_example(stack, tmp_path, name, url) for name in names]
         for server in servers:
             server.wait_for("consuming from", TIMEOUT)
-        with RpcClient(url) as rpc:
+        with JobClient(url) as rpc:
             assert rpc.call("orders", {"id": 7, "amount": 5}, timeout=TIMEOUT) == {"charged": 5}
         command = [sys.executable, EXAMPLES / "rpc.py", url, "10"]
         output = subprocess.check_output(command, text=True, timeout=TIMEOUT, env=environment())
@@ -420,8 +420,8 @@ def test_second_signal_ends_a_process_with_a_stuck_handler(broker, channel, tmp_
 
 FORKING = """
 import os, sys
-from minibroker_client import RpcClient
-with RpcClient(sys.argv[1]) as rpc:
+from minibroker_client import JobClient
+with JobClient(sys.argv[1]) as rpc:
     assert rpc.call("jobs", 1) == "1"
     if not os.fork():
         sys.exit(rpc.call("jobs", 2) != "2")

@@ -33,7 +33,7 @@ def test_all_urls_are_tried_within_the_timeout(monkeypatch, method, delays, chos
     async def main():
         worker = aio.Worker(urls[chosen])
         worker.handler("jobs")(handle)
-        async with worker, aio.RpcClient(urls) as client, asyncio.timeout(4):
+        async with worker, aio.JobClient(urls) as client, asyncio.timeout(4):
             monkeypatch.setattr(Connection, "_attempt", slow_attempt)
             await getattr(client, method)("jobs", 7, timeout=3)
             return await received.wait()
@@ -60,7 +60,7 @@ def test_client_keeps_a_server_that_answers_after_a_timeout(broker, monkeypatch)
     monkeypatch.setattr(sessions, "MIN_PROBE_TIMEOUT", TIMEOUT)
 
     async def main():
-        async with aio.RpcClient([broker.url, broker.url]) as client:
+        async with aio.JobClient([broker.url, broker.url]) as client:
             await client.send("jobs", 1)
             current = client._state().sender._sessions
             current.on_timeout(3)

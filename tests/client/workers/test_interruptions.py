@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client import DoNotRetry, Queue, RemoteError, RpcClient, Worker, aio
+from minibroker_client import DoNotRetry, JobClient, Queue, RemoteError, Worker, aio
 from minibroker_client.workers import failures, runner, stopping
 
 from ...support.platforms import requires
@@ -98,7 +98,7 @@ def test_interrupted_job_frees_its_slot_but_is_requeued_by_a_later_stop(
     url = {"test broker": broker, "memory": f"memory://{tmp_path.name}", "file": tmp_path.as_uri()}
     worker = Worker(url[kind])
     worker.handler("jobs")(interrupted_unless_zero)
-    with RpcClient(url[kind]) as client:
+    with JobClient(url[kind]) as client:
         with worker:
             for _ in range(3):
                 client.send("jobs", 130)
@@ -120,7 +120,7 @@ def test_interrupted_job_without_a_slot_fails_if_no_stop_follows(broker, serve, 
 def test_interrupted_call_gets_its_error_without_the_long_wait(broker, serve, monkeypatch):
     monkeypatch.setattr(runner, "STOP_LAG", 0.01)
     serve(interrupted_unless_zero)
-    with RpcClient(broker) as client, pytest.raises(RemoteError, match="status 130"):
+    with JobClient(broker) as client, pytest.raises(RemoteError, match="status 130"):
         client.call("jobs", 130, timeout=failures.CTRL_C_LAG / 2)
 
 
@@ -143,7 +143,7 @@ def test_signal_does_not_excuse_a_later_run(broker, channel, monkeypatch, caplog
 
 def test_closing_the_client_before_the_worker_requeues_the_job(broker, channel):
     channel.declare_queue("prices", durable=True)
-    worker, client = Worker(broker), RpcClient(broker)
+    worker, client = Worker(broker), JobClient(broker)
     worker.handler("jobs")(lambda body: client.call("prices", body, timeout=None))
     with worker, client:
         client.send("jobs", 7)
@@ -152,7 +152,7 @@ def test_closing_the_client_before_the_worker_requeues_the_job(broker, channel):
 
 
 def test_call_to_the_stopping_worker_itself_requeues_the_job(broker):
-    worker, client = Worker(broker, concurrency=2), RpcClient(broker)
+    worker, client = Worker(broker, concurrency=2), JobClient(broker)
     worker.handler("prices")(str)
     worker.handler("jobs")(lambda body: worker.stop() or client.call("prices", body, timeout=0.02))
     with client, worker:

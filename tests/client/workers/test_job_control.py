@@ -1,4 +1,4 @@
-"""Listing and changing jobs with an `RpcClient`."""
+"""Listing and changing jobs with a `JobClient`."""
 
 import asyncio
 import re
@@ -15,7 +15,7 @@ from minibroker import Broker, Properties
 from minibroker.server.amqp import handshake
 from minibroker.storage.segments.segment import is_segment
 from minibroker.testing import TestBroker
-from minibroker_client import DoNotRetry, RpcClient, Worker, aio
+from minibroker_client import DoNotRetry, JobClient, Worker, aio
 from minibroker_client.exceptions import AccessRefused, ConnectionLost, NotSupported
 from minibroker_client.workers.sending import job_control
 
@@ -82,7 +82,7 @@ EVERY_URL = ["file", SHARED, "object", "memory", "kit", "minibroker", "amqp"]
 
 @pytest.mark.parametrize("url", EVERY_URL, indirect=True)
 def test_jobs_in_every_state_are_listed_counted_and_changed(url):
-    with RpcClient(url) as rpc, job_in_each_state(url, rpc):
+    with JobClient(url) as rpc, job_in_each_state(url, rpc):
         jobs = {job.message_id: job for job in rpc.jobs("jobs")}
         assert list(jobs) == [job.body for job in jobs.values()] == list(rpc.job_counts("jobs"))
         delayed, ready, running, retrying, failed = jobs.values()
@@ -114,7 +114,7 @@ def test_retried_job_gets_all_of_its_retries_again(serve, rpc, broker):
     assert rpc.retry("jobs", retried)
     broker.settle()
     assert sorted(attempts) == [1, 1, 2, 2, 2, 2]
-    with RpcClient(broker) as blocking:
+    with JobClient(broker) as blocking:
         assert [(it.message_id, it.attempts) for it in blocking.jobs("jobs")] == [
             (kept, 2), (retried, 2),
         ]  # fmt: skip
@@ -126,7 +126,7 @@ def test_retried_job_gets_all_of_its_retries_again(serve, rpc, broker):
 def test_jobs_are_listed_by_due_time_and_cancelled(url, monkeypatch):
     monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", 1)
     large = secrets.token_bytes(300_000)
-    with RpcClient(url) as rpc:
+    with JobClient(url) as rpc:
         assert (ids(rpc), rpc.cancel("jobs", "a")) == ([], False)
         rpc.send("jobs", large, delay=timedelta(days=60), message_id="c")
         rpc.send("jobs", {"n": 1}, delay=4096, message_id="a", headers={"to": "x"}, priority=9)
@@ -156,14 +156,14 @@ CHANGES = {
 @pytest.mark.parametrize("name", CHANGES)
 def test_change_is_stored_before_it_is_reported(url, tmp_path, name):
     change, remaining = CHANGES[name]
-    with RpcClient(url) as rpc:
+    with JobClient(url) as rpc:
         rpc.send("jobs", 0, delay=3600, message_id="delayed")
         rpc.send("jobs", 0, message_id="ready")
         rpc.send("jobs.dead", 0, message_id="failed")
         assert change(rpc)
         shutil.copytree(tmp_path / "data", tmp_path / "killed", ignore=all_but_segments)
         before = states(rpc)
-    with Broker(data=tmp_path / "killed") as broker, RpcClient(broker) as rpc:
+    with Broker(data=tmp_path / "killed") as broker, JobClient(broker) as rpc:
         assert states(rpc) == before
         assert {state for _, state in before} == remaining
         for job in rpc.delayed_jobs("jobs"):
@@ -176,7 +176,7 @@ def all_but_segments(_directory, names):
 
 def test_asyncio_client_lists_and_cancels(broker):
     async def main():
-        async with aio.RpcClient(broker.url) as rpc:
+        async with aio.JobClient(broker.url) as rpc:
             sent = await rpc.send("jobs", 1, delay=2)
             assert [job.message_id async for job in rpc.delayed_jobs("jobs")] == [sent]
             assert [(job.message_id, job.state) async for job in rpc.jobs("jobs")] == [
@@ -218,7 +218,7 @@ def test_interrupted_change_is_not_reported_as_a_missing_job(broker, monkeypatch
             run(*args)
         broker.connections()[-1].close()
 
-    with RpcClient(broker.url) as rpc:
+    with JobClient(broker.url) as rpc:
         rpc.send("jobs", 1, message_id="a")
         monkeypatch.setattr(broker.contents, "_run_job_request", disconnect)
         if lost == "request":
@@ -271,13 +271,13 @@ def test_each_call_requires_its_permissions(read, write, allowed, refused):
         broker.add_user("ann", password="secret")
         broker.set_permissions("ann", configure="", write=write, read=read)
         url = broker.listen("127.0.0.1").url.replace("guest:guest@", "")
-        with RpcClient(url.replace("//", "//ann:secret@")) as rpc:
+        with JobClient(url.replace("//", "//ann:secret@")) as rpc:
             assert working_calls(rpc, AccessRefused, refused) == list(CALLS)[:allowed]
 
 
 def test_broker_of_0_4_still_lists_delayed_jobs_and_cancels(broker, monkeypatch):
     monkeypatch.setattr(handshake, "job_features", lambda _: "job_requests")
-    with RpcClient(broker.url) as rpc:
+    with JobClient(broker.url) as rpc:
         assert working_calls(rpc, NotSupported, "Upgrade it") == ["delayed_jobs", "cancel"]
 
 
@@ -286,7 +286,7 @@ def test_broker_of_0_4_still_lists_delayed_jobs_and_cancels(broker, monkeypatch)
     [("jobs", "faild", "did you mean"), ("jobs", [None], "None"), ("purge", "running", "consumer")],
 )
 def test_invalid_state_is_rejected(broker, method, state, text):
-    with RpcClient(broker) as rpc, pytest.raises(ValueError, match=f"(?i){text}"):
+    with JobClient(broker) as rpc, pytest.raises(ValueError, match=f"(?i){text}"):
         getattr(rpc, method)("jobs", state)
 
 
@@ -300,14 +300,14 @@ def test_invalid_state_is_rejected(broker, method, state, text):
     ],
 )
 def test_body_that_cannot_be_decoded_is_listed_as_bytes(broker, properties):
-    with RpcClient(broker) as rpc:
+    with JobClient(broker) as rpc:
         rpc.send("jobs", {"n": 1})
         broker.connect().channel().publish("", "jobs", b"{bad", Properties(**properties))
         assert [job.body for job in rpc.jobs("jobs")] == [{"n": 1}, b"{bad"]
 
 
 def test_example_shows_and_retries_jobs(broker, monkeypatch, capsys):
-    with RpcClient(broker) as rpc:
+    with JobClient(broker) as rpc:
         rpc.send("jobs", "photo", message_id="a")
         rpc.send("jobs.dead", "film", message_id="b")
     monkeypatch.setattr(sys, "argv", ["job_status.py", broker.url, "jobs", "retry", "b"])
@@ -323,5 +323,5 @@ def test_example_shows_and_retries_jobs(broker, monkeypatch, capsys):
 def test_other_brokers_and_backends_are_not_supported(kind, text, broker, monkeypatch):
     monkeypatch.setattr(handshake, "job_features", lambda _: "")
     url = broker.url if kind == "older" else shared_server(kind).url
-    with RpcClient(url) as rpc:
+    with JobClient(url) as rpc:
         assert working_calls(rpc, NotSupported, text) == []

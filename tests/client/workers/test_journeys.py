@@ -11,7 +11,7 @@ from minibroker.__main__ import main
 from minibroker.management import serve as serve_api
 from minibroker.testing.control import Target, serve_control
 from minibroker.testing.real import RealBroker, RealServer
-from minibroker_client import Queue, RpcClient, Worker
+from minibroker_client import JobClient, Queue, Worker
 
 from ...management.api_client import ApiClient
 from ...support.waiting import TIMEOUT, wait_until
@@ -78,7 +78,7 @@ def test_a_delayed_job_is_not_a_dead_letter(priority):
         api = ApiClient(serve_api(broker, port=0).url)
         channel = broker.connect().channel()
         channel.declare_queue("jobs", durable=True)
-        with RpcClient(broker) as client:
+        with JobClient(broker) as client:
             client.send("jobs", "good", delay=10, priority=priority)
         for seconds, outcome in (0, "delayed"), (2, "delayed"), (9, "ready"):
             clock.advance(seconds)
@@ -97,7 +97,7 @@ def test_a_rejected_delayed_job_returns_to_its_work_queue(path):
         channel = broker.connect().channel()
         channel.declare_queue("dead", durable=True)
         target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-        with RpcClient(broker) as client:
+        with JobClient(broker) as client:
             client.send(Queue("jobs", queue_arguments=target), "bad", delay=10)
         clock.advance(11)
         channel.get("jobs")

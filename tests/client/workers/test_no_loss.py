@@ -6,7 +6,7 @@ import pytest
 
 from minibroker import PROFILES
 from minibroker.testing import TestBroker
-from minibroker_client import Exchange, Queue, RemoteError, RpcClient, Worker
+from minibroker_client import Exchange, JobClient, Queue, RemoteError, Worker
 from minibroker_client.common import Broadcast
 from minibroker_client.transport.memory import brokers
 from minibroker_client.workers import policy
@@ -76,7 +76,7 @@ def test_messages_in_a_released_delay_queue_still_return(broker, serve, channel)
 def test_memory_broker_keeps_a_sent_message_until_a_worker_has_handled_it(gate, delay):
     worker = Worker("memory://kept")
     worker.handler("jobs")(gate)
-    with RpcClient(worker.url) as client:
+    with JobClient(worker.url) as client:
         client.send("jobs", 7, delay=delay)
     with worker:
         gate.open()

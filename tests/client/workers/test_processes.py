@@ -9,7 +9,7 @@ from subprocess import PIPE, Popen
 
 import pytest
 
-from minibroker_client import RemoteError, RpcClient, Worker
+from minibroker_client import JobClient, RemoteError, Worker
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import publish
@@ -50,7 +50,7 @@ def finish(process):
 
 @pytest.fixture
 def call(broker):
-    with RpcClient(broker.url) as rpc:
+    with JobClient(broker.url) as rpc:
         yield lambda *args, **options: rpc.call(*args, timeout=TIMEOUT, **options)
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from minibroker_client import Connection, Queue, RemoteError, RpcClient, aio
+from minibroker_client import Connection, JobClient, Queue, RemoteError, aio
 from minibroker_client.exceptions import (
     AccessRefused,
     ConnectionLost,
@@ -79,7 +79,7 @@ def test_threads_share_a_client_which_leaves_nothing_behind(broker, serve, rpc, 
 @pytest.mark.integration
 def test_tasks_share_a_client_in_one_event_loop_after_another(broker, serve):
     serve(echo, concurrency=4)
-    rpc = aio.RpcClient(broker.url)
+    rpc = aio.JobClient(broker.url)
 
     async def main():
         return await asyncio.gather(*(rpc.call("jobs", number) for number in range(100)))
@@ -278,7 +278,7 @@ def test_requests_and_replies_are_compressed(broker, serve, rpc, for_call, for_h
 
 
 def test_handler_can_forward_the_headers_of_a_compressed_message(broker, serve, rpc):
-    with RpcClient(broker.url) as client:
+    with JobClient(broker.url) as client:
         serve(lambda each: client.send("next", [2], headers=each.headers), pass_message=True)
         serve((received := []).append, "next")
         rpc.send("jobs", [1], compression="zlib")

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+import minibroker_client
 from minibroker_client import Exchange, Queue, aio
 from minibroker_client.exceptions import AccessRefused, ConnectionLost, MessageNacked
 
@@ -17,9 +18,9 @@ from .flavours import take_all
 
 FORKING_SENDER = """
 import os, sys
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
-with RpcClient(sys.argv[1]) as client:
+with JobClient(sys.argv[1]) as client:
     client.send("jobs", "before")
     if os.fork():
         os.wait()
@@ -118,7 +119,7 @@ def test_threads_share_a_client(broker, rpc, pool):
 
 
 def test_event_loops_share_a_client_which_disconnects_when_they_end(broker, pool):
-    rpc = aio.RpcClient(broker.url)
+    rpc = aio.JobClient(broker.url)
     list(pool.map(lambda number: asyncio.run(rpc.send("jobs", number)), range(4)))
     assert sorted(bodies(broker)) == list(range(4))
     assert broker.lint() == []
@@ -140,3 +141,9 @@ def test_invalid_arguments_are_rejected(broker, rpc):
         with pytest.raises((TypeError, ValueError), match=f"{name} must be"):
             rpc.send(**{"queue": "jobs", "body": 1, name: value})
     assert not broker.vhosts["/"].queues
+
+
+@pytest.mark.parametrize("package", [minibroker_client, aio])
+def test_rpc_client_is_another_name_for_job_client(package):
+    assert package.RpcClient is package.JobClient
+    assert package.JobClient.__name__ == "JobClient"

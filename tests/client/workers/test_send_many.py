@@ -13,7 +13,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.model.profile import get_profile
-from minibroker_client import Queue, RpcClient, aio
+from minibroker_client import JobClient, Queue, aio
 from minibroker_client.exceptions import (
     ConnectionLost,
     EncodeError,
@@ -91,7 +91,7 @@ def test_reading_stays_within_one_batch_of_the_confirms(broker, rpc, channel, si
 
 
 def test_cursor_is_read_in_the_calling_thread(broker):
-    with closing(sqlite3.connect(":memory:")) as database, RpcClient(broker.url) as rpc:
+    with closing(sqlite3.connect(":memory:")) as database, JobClient(broker.url) as rpc:
         rows = database.execute("VALUES (1), (2)")
         assert rpc.send_many("jobs", rows, message_id=lambda row: f"#{row[0]}") == ["#1", "#2"]
     assert bodies(broker) == [[1], [2]]
@@ -104,7 +104,7 @@ def test_other_tasks_run_between_batches_and_can_cancel(is_async):
             yield number
 
     async def main():
-        async with aio.RpcClient(broker) as rpc:
+        async with aio.JobClient(broker) as rpc:
             task = asyncio.create_task(
                 rpc.send_many("jobs", generate() if is_async else range(1000))
             )
@@ -239,7 +239,7 @@ def test_failure_to_send_does_not_hide_the_generators_error(rpc):
 
 
 def test_handler_is_not_retried_for_a_body_that_cannot_be_encoded(broker, serve):
-    with RpcClient(broker.url) as rpc:
+    with JobClient(broker.url) as rpc:
         serve(lambda _: rpc.send_many("parts", [1, object()]), retries=3)
         rpc.send("jobs", 1)
         wait_until(
@@ -256,7 +256,7 @@ def test_exception_of_a_signal_handler_propagates(broker, kind):
 
     previous = signal.signal(signal.SIGUSR1, interrupt)
     try:
-        with RpcClient(broker.url) as rpc, pytest.raises(kind):
+        with JobClient(broker.url) as rpc, pytest.raises(kind):
             rpc.send_many("jobs", map(signal.raise_signal, [signal.SIGUSR1]))
     finally:
         signal.signal(signal.SIGUSR1, previous)

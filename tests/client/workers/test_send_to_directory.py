@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Queue, RpcClient
+from minibroker_client import Connection, JobClient, Queue
 from minibroker_client.exceptions import ConnectionLost, MessageNacked, SendManyError
 
 from ...support.platforms import LOG_FILE
@@ -23,7 +23,7 @@ def broker(tmp_path):
 
 @pytest.fixture
 def client(broker):
-    with closing(warmed_up(RpcClient(broker))) as client:
+    with closing(warmed_up(JobClient(broker))) as client:
         yield client
 
 
@@ -121,7 +121,7 @@ def test_client_reconnects(broker, client):
 @pytest.mark.parametrize("vhost", [None, "/"])
 def test_sending_takes_only_one_of_a_limited_number_of_connections(broker, vhost):
     broker.set_limits(vhost, connections=2)
-    with closing(warmed_up(RpcClient(broker))) as client:
+    with closing(warmed_up(JobClient(broker))) as client:
         client.send("jobs", 1)
         assert bodies(broker) == [1]
 
@@ -134,7 +134,7 @@ def test_threads_share_a_client(broker, client, pool):
 @pytest.mark.parametrize("is_closed", [True, False], ids=["closed", "collected"])
 def test_thread_and_directory_are_released_with_the_client(tmp_path, is_closed):
     before = sending_threads()
-    client = warmed_up(RpcClient(tmp_path.as_uri()))
+    client = warmed_up(JobClient(tmp_path.as_uri()))
     threads = sending_threads() - before
     assert threads
     if is_closed:

@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from minibroker_client import Connection, RpcClient
+from minibroker_client import Connection, JobClient
 from minibroker_client.exceptions import DecodeError, RemoteError
 
 from ...support.waiting import wait_until
@@ -103,7 +103,7 @@ def test_validators_run_on_the_handler_thread(serve, rpc, timeout):
 
 
 def test_message_has_the_validated_payload_and_its_id(broker, serve):
-    seen, client = [], RpcClient("memory://unused")
+    seen, client = [], JobClient("memory://unused")
     serve(
         lambda each: seen.append((each.message_id, each.payload)),
         body_type=set[int],

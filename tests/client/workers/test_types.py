@@ -8,18 +8,18 @@ import pytest
 
 PROGRAM = """
 from typing import assert_type
-from minibroker_client import RpcClient, Worker, aio
+from minibroker_client import JobClient, Worker, aio
 
 class Order: ...
 
-async def main(rpc: RpcClient, async_rpc: aio.RpcClient) -> None:
+async def main(rpc: JobClient, async_rpc: aio.JobClient) -> None:
     assert_type(rpc.call("q", 1, result_type=Order, timeout=1, priority=1), Order)
     assert_type(await async_rpc.call("q", 1, result_type=list[Order]), list[Order])
     rpc.call("q", 1, result_type=Order | None, compression="lz4").anything
     Worker("memory://", concurrency=8, heartbeat=10)
     Worker("memory://", concurency=8)  # error
     aio.Worker("memory://", heartbeat="10")  # error
-    RpcClient("memory://", acept=["json"])  # error
+    JobClient("memory://", acept=["json"])  # error
     rpc.call("q", 1, timout=1)  # error
 """
 

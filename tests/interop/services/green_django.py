@@ -20,7 +20,7 @@ import threading  # noqa: E402 -- after the patch
 from django.conf import settings  # noqa: E402 -- after the patch
 from django.db import connection  # noqa: E402 -- after the patch
 
-from minibroker_client import RpcClient, Worker  # noqa: E402 -- after the patch
+from minibroker_client import JobClient, Worker  # noqa: E402 -- after the patch
 
 CALLERS, TIMEOUT = 20, 60
 settings.configure(
@@ -48,7 +48,7 @@ def call(client, number):
     results[number] = double(client.call("double", number, timeout=TIMEOUT))
 
 
-with worker, RpcClient(url) as first, RpcClient(url) as second:
+with worker, JobClient(url) as first, JobClient(url) as second:
     callers = [
         threading.Thread(target=call, args=(first if number % 2 else second, number))
         for number in range(CALLERS)

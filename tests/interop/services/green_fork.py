@@ -8,7 +8,7 @@ import os  # noqa: E402 -- after the patch
 import resource  # noqa: E402 -- after the patch
 import sys  # noqa: E402 -- after the patch
 
-from minibroker_client import RpcClient, Worker  # noqa: E402 -- after the patch
+from minibroker_client import JobClient, Worker  # noqa: E402 -- after the patch
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
 for _ in range(1024):
@@ -17,7 +17,7 @@ url, parent = sys.argv[2], os.getpid()
 worker = Worker(url)
 worker.handler("pid")(lambda _: os.getpid())
 
-with worker, RpcClient(url) as rpc:
+with worker, JobClient(url) as rpc:
     assert rpc.call("pid", 1) == parent
     child = os.fork()
     handled_by = {rpc.call("pid", 1) for _ in range(20)}

@@ -3,13 +3,13 @@
 import pytest
 
 from minibroker import Properties
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
 def test_delayed_jobs_are_shown_under_their_queue_and_cancelled(open_page, url, broker):
-    with RpcClient(broker) as rpc:
+    with JobClient(broker) as rpc:
         for number in range(10):
             rpc.send("jobs", {"order": number}, delay=4096)
         rpc.send("jobs", "<i>last</i>", delay=16384, message_id="<b>a/1</b>")

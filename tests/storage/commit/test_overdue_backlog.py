@@ -12,7 +12,7 @@ from minibroker import Broker
 from minibroker.errors import PreconditionFailed
 from minibroker.management.node import Node
 from minibroker.wire.amqp import spec
-from minibroker_client import Connection, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Worker
 
 from ...broker.restarts import persistent
 from ...management.in_process import call
@@ -147,12 +147,12 @@ def over_http(path, *keys, query=b""):
 
 
 def job_count(broker):
-    with RpcClient(broker) as client:
+    with JobClient(broker) as client:
         return client.job_counts("dead")["ready"]
 
 
 def purged_jobs(broker):
-    with RpcClient(broker) as client:
+    with JobClient(broker) as client:
         return client.purge("dead", state="ready")
 
 
@@ -250,7 +250,7 @@ def test_a_publish_behind_a_postponed_request_survives_a_disconnect(backlog):
 
 
 def send_a_job(broker):
-    with RpcClient(broker) as client:
+    with JobClient(broker) as client:
         client.send("dead", "new")
 
 

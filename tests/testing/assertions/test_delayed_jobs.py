@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from minibroker_client import RpcClient
+from minibroker_client import JobClient
 
 
 def test_delayed_job_is_not_a_dead_letter(broker):
-    with RpcClient(broker) as client:
+    with JobClient(broker) as client:
         client.send("jobs", "good", delay=10)
     broker.clock.advance(11)
     broker.assert_queue("jobs", bodies=["good"])

@@ -169,12 +169,12 @@ class TestCorrectPrograms:
 
     def test_worker_with_retries_and_the_tests_own_rpc_client(self, explore):
         tests = """
-            from minibroker_client import RpcClient, Worker
+            from minibroker_client import JobClient, Worker
 
             def test_it(broker, broker_clock):
                 worker = Worker(broker, transport_options={"interval_start": 0.01})
                 worker.handler("orders", retries=1, backoff=60)(lambda order: 1 / order)
-                with worker, RpcClient(broker) as client:
+                with worker, JobClient(broker) as client:
                     client.send("orders", 0)
                     broker_clock.advance("1m")
                     broker.assert_queue("orders.dead", bodies=[0])

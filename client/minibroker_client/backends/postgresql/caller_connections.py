@@ -58,9 +58,9 @@ def adapt(transaction: object, is_async: bool) -> CallerConnection:
     if is_async:
         raise TypeError(
             f"transaction is a blocking {given}, which would block the event loop: use "
-            "minibroker_client.RpcClient in the thread that owns it"
+            "minibroker_client.JobClient in the thread that owns it"
         )
-    raise TypeError(f"transaction is an asyncio {given}: use minibroker_client.aio.RpcClient")
+    raise TypeError(f"transaction is an asyncio {given}: use minibroker_client.aio.JobClient")
 
 
 def _find(given: object, is_async: bool) -> CallerConnection | None:

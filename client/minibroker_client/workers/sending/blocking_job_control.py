@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class BlockingJobControl:
-    """The part of `RpcClient` that sends job requests."""
+    """The part of `JobClient` that sends job requests."""
 
     @abstractmethod
     def _run(self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:

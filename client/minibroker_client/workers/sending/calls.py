@@ -1,4 +1,4 @@
-"""The pending calls of an RPC client, and their reply queue."""
+"""The pending calls of a job client, and their reply queue."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ class Calls:
 
 def closed_error() -> ConnectionLost:
     """Build the error for an operation that the closing of its client has interrupted."""
-    return typical_of_stop(ConnectionLost("the RPC client was closed during the call"))
+    return typical_of_stop(ConnectionLost("the client was closed during the call"))
 
 
 def _new_reply_queue_name() -> str:

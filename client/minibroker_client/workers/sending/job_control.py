@@ -22,7 +22,7 @@ FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 4000
 
 
 class JobControl:
-    """The part of `aio.RpcClient` that sends job requests."""
+    """The part of `aio.JobClient` that sends job requests."""
 
     @abstractmethod
     def _job_requests(self) -> Requests:

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Queue, RpcClient, Worker, aio
+from minibroker_client import Connection, JobClient, Queue, Worker, aio
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.unsettled import LOSSES_BEFORE_SUSPECT
 from minibroker_client.exceptions import MiniBrokerClientError, NotFound
@@ -126,7 +126,7 @@ def test_work_continues_after_a_failure_including_jobs_that_fell_due(
     done = []
     with (
         worker_for(server, options, queue, done),
-        RpcClient(server.url, transport_options=options) as client,
+        JobClient(server.url, transport_options=options) as client,
     ):
         client.send(queue, "delayed", delay=DELAY)
         overdue = time.monotonic() + DELAY * 1.5

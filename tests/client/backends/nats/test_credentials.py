@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
-from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Queue, Worker
 from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
 
@@ -99,7 +99,7 @@ def test_a_worker_continues_when_its_expired_credentials_file_is_replaced(
     with worker:
         wait_until(lambda: "authentication expired" in caplog.text.lower(), lambda: caplog.text)
         write_credentials(file, account.issue(user, "user", **UNLIMITED), user.seed)
-        with RpcClient(server.url, transport_options=options) as client:
+        with JobClient(server.url, transport_options=options) as client:
             client.send("jobs", "after")
         wait_until(lambda: done == ["after"])
 

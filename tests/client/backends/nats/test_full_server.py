@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from minibroker_client import Connection, Queue, RpcClient, Worker
+from minibroker_client import Connection, JobClient, Queue, Worker
 from minibroker_client.backends.core.shared import wall_clock
 from minibroker_client.backends.nats import NatsDriver, overdue, streams
 from minibroker_client.exceptions import ConnectionForced, NotSupported
@@ -148,7 +148,7 @@ def test_schedules_that_are_not_due_are_left_alone(open_driver, plain_client):
 
 def test_a_job_that_fails_on_a_full_server_is_dead_lettered_later(small_server, open_driver):
     driver, done = open_driver(), []
-    with RpcClient(small_server.url) as client:
+    with JobClient(small_server.url) as client:
         client.send("jobs", "bad")
         client.send("jobs", "good")
     fill(driver)
@@ -169,7 +169,7 @@ def test_a_job_that_fails_on_a_full_server_is_dead_lettered_later(small_server, 
 def test_a_worker_with_a_new_queue_drains_the_server_and_then_declares_it(
     small_server, open_driver
 ):
-    with RpcClient(small_server.url) as client:
+    with JobClient(small_server.url) as client:
         client.send("jobs", "job")
     fill(open_driver())
     worker, done = Worker(small_server.url), []
@@ -177,7 +177,7 @@ def test_a_worker_with_a_new_queue_drains_the_server_and_then_declares_it(
     with pytest.raises(ConnectionForced, match="insufficient|exceeded"):
         worker.start()  # it has nothing to drain
     worker.handler("jobs")(done.append)
-    with worker, RpcClient(small_server.url) as client:
+    with worker, JobClient(small_server.url) as client:
         wait_until(lambda: done)
         assert not worker.healthy
         open_driver().purge("filler")

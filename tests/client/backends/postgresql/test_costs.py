@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from minibroker_client import Queue, RpcClient, Worker
+from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import PostgresDriver, readiness
 from minibroker_client.backends.postgresql.database import Database
 
@@ -75,7 +75,7 @@ def test_only_the_application_counts_a_backlog(url, connect, statements):
 
     worker = Worker(url)
     worker.handler("jobs")(str)
-    with RpcClient(url) as client:
+    with JobClient(url) as client:
         client.send_many(Queue("jobs"), range(3))
         client.send_many("other", range(3))
         with worker:

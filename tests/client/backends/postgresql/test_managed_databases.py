@@ -6,7 +6,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from minibroker_client import Queue, RpcClient, Worker
+from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import listener, readiness
 from minibroker_client.exceptions import MiniBrokerClientError
 
@@ -39,7 +39,7 @@ def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, s
         PgBouncer(tmp_path, server, default_pool_size=2, server_round_robin=1)
     )
     url = f"{pooler.url}?prefix={schema}"
-    received, client = start_worker(stack, url), stack.enter_context(RpcClient(url))
+    received, client = start_worker(stack, url), stack.enter_context(JobClient(url))
     sessions = [stack.enter_context(require_module("psycopg").connect(pooler.url)) for _ in "ab"]
     client.send(Queue("jobs", auto_delete=False), "first", transaction=sessions[0])
     # The transactions now hold the whole pool, so a send must not need the client's connection.
@@ -59,7 +59,7 @@ def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, s
 def test_a_first_send_needs_a_free_or_reserve_connection(server, schema, stack, tmp_path, reserve):
     settings = {"default_pool_size": 1, "reserve_pool_size": reserve, "reserve_pool_timeout": 0.1}
     pooler = stack.enter_context(PgBouncer(tmp_path, server, **settings))
-    client = stack.enter_context(RpcClient(f"{pooler.url}?prefix={schema}"))
+    client = stack.enter_context(JobClient(f"{pooler.url}?prefix={schema}"))
     with require_module("psycopg").connect(pooler.url) as connection:
         connection.execute("SELECT 1")
         if reserve:
@@ -98,7 +98,7 @@ def test_a_role_without_ddl_rights_works_with_the_manuals_sql(
     run(address, re.sub("minibroker|application", schema, script))
     assert describe_tables(address) == expected
     received = start_worker(stack, url, create=False)
-    with RpcClient(f"{url}&create=false") as client:
+    with JobClient(f"{url}&create=false") as client:
         with require_module("psycopg").connect(plain_url) as connection:
             client.send("jobs", "sent", transaction=connection)
         assert received.get(timeout=TIMEOUT) == "sent"
@@ -106,7 +106,7 @@ def test_a_role_without_ddl_rights_works_with_the_manuals_sql(
 
 
 def test_no_client_waits_for_an_open_transaction(server, url, connect, stack):
-    with RpcClient(url) as client, server.connect(autocommit=False) as connection:
+    with JobClient(url) as client, server.connect(autocommit=False) as connection:
         client.send("jobs", "uncommitted", transaction=connection)
         impatient = f"{url}&options=-c%20lock_timeout%3D1s"
         received = start_worker(stack, impatient)
@@ -125,7 +125,7 @@ def test_the_number_of_connections_is_as_documented(
         return run(address, named, schema)[0][0]
 
     url += f"&application_name={schema}"
-    client = stack.enter_context(RpcClient(url, transport_options={"notify": notify}))
+    client = stack.enter_context(JobClient(url, transport_options={"notify": notify}))
     client.send_many("jobs", range(20))
     assert count() == 1
     start_worker(stack, url, notify=notify)
@@ -159,7 +159,7 @@ def test_a_waiting_consumer_wakes_without_polling(without_polling, open_driver, 
         if event == "requeue":
             other.nack(held)
         elif event == "transaction":
-            with RpcClient(url) as client, server.connect(autocommit=False) as connection:
+            with JobClient(url) as client, server.connect(autocommit=False) as connection:
                 client.send("q", b"job", transaction=connection)
         elif event != "expired lease":
             other.put([outgoing(b"job", delay=100 if event == "delayed put" else 0)])

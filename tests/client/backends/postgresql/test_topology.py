@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from minibroker_client import Queue, RpcClient
+from minibroker_client import JobClient, Queue
 from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.core.topology import entity_key
 
@@ -100,7 +100,7 @@ def test_a_publish_to_a_just_deleted_queue_leaves_no_row(connect, address):
 
 
 def test_send_recreates_a_just_deleted_queue(connect, url):
-    with RpcClient(url) as client:
+    with JobClient(url) as client:
         client.send("jobs", "before")
         jobs = Queue("jobs")(connect().default_channel)
         jobs.delete()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client import Connection, Exchange, Queue, RpcClient, Worker, exceptions
+from minibroker_client import Connection, Exchange, JobClient, Queue, Worker, exceptions
 from minibroker_client.backends.core.driver import QueueInfo
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.redis import RedisDriver
@@ -177,7 +177,7 @@ def test_a_new_worker_can_retry_dead_letter_and_reply(server, kind):
             dead = connection.SimpleQueue(Queue("q.dead", no_declare=True))
             assert dead.get(timeout=TIMEOUT).payload == "poison"
             with (
-                RpcClient(server.url, transport_options=options) as client,
+                JobClient(server.url, transport_options=options) as client,
                 pytest.raises(exceptions.MessageNacked, match="Redis is full"),
             ):
                 client.send("q", "new")
