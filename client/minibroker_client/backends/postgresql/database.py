@@ -8,10 +8,13 @@ application also uses, so nothing is then prepared or set for the session.
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import select
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 from ...transport.base import Address
@@ -28,6 +31,8 @@ SLOWEST_WRITE_RATE = 4 * MIB
 """Bytes per second. The time that a server needs to store large bodies extends the timeout."""
 WAIT_INTERVAL = 0.25
 """Seconds after which a waiting thread checks whether the connection has been closed."""
+CANCEL_TIMEOUT = 2.0
+"""Seconds of silence after which closing no longer waits for its cancel request."""
 SESSION = """SELECT pg_backend_pid(), current_setting('transaction_read_only')::boolean,
     current_setting('transaction_isolation')"""
 READ_ONLY = "25006"
@@ -39,6 +44,8 @@ DURABLE_COMMIT = (
     "WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"
 )
 """An expression that makes its own transaction durable, if the role or server would not."""
+ACK_COMMIT = "set_config('synchronous_commit', 'off', true)"
+"""The expression that marks an ack. Cancelling an ack would make a finished job run again."""
 
 
 def _decode_integer(value: bytes) -> int:
@@ -81,12 +88,15 @@ class Database:
     def __init__(self, address: Address) -> None:
         psycopg = import_optional("psycopg", "postgresql")
         self._pq, self._error = psycopg.pq, psycopg.Error
+        self._capabilities, self._process = psycopg.capabilities, os.getpid()
         self._write_errors = address.write_errors
         self.lock = threading.RLock()
         """Held during a statement."""
         self._is_closed = False
         self._results: list[Any] = []
         """The results of the current statement."""
+        self._sent = b""
+        """The text of the latest statement, or its name if it is prepared."""
         try:
             self._connection = psycopg.connect(**libpq_parameters(address), autocommit=True)
         except psycopg.ProgrammingError as error:
@@ -157,7 +167,7 @@ class Database:
             interrupted = self._results  # a signal handler may run a statement during another
             try:
                 self._receive(timeout)  # or it may have raised an exception
-                self._results = results
+                self._results, self._sent = results, arguments[0]
                 send(*arguments)
                 self._receive(timeout)
             except self._error as error:
@@ -183,8 +193,36 @@ class Database:
                 pgconn.consume_input()
                 silence = 0.0
             elif (silence := silence + WAIT_INTERVAL) >= timeout or self._is_closed:
-                self.close()
+                self._is_closed = True
+                try:
+                    self._cancel()  # first, because a pooler requires the client to be connected
+                finally:
+                    self._connection.close()
                 raise DriverError(f"PostgreSQL: no response within {silence:g} seconds")
+
+    def _cancel(self) -> None:
+        """Cancel the current statement, which would keep its session even after a disconnect."""
+        # Before libpq 17, cancelling has no timeout, and psycopg holds the GIL while it waits.
+        if self._capabilities.has_cancel_safe() and ACK_COMMIT.encode() not in self._sent:
+            with suppress(self._error):
+                request = self._pgconn.cancel_conn()
+                request.start()
+                self._finish_cancel(request, self._pq.PollingStatus.WRITING, CANCEL_TIMEOUT)
+
+    def _finish_cancel(self, request: Any, status: int, timeout: float | None) -> None:
+        """Complete a cancel request, in the background after `timeout` seconds of silence.
+
+        psycopg's `cancel_safe` would drop the request instead, which crashes PgBouncer 1.18.
+        """
+        polling = self._pq.PollingStatus
+        while status in {polling.READING, polling.WRITING}:
+            if not _wait([request.socket], status == polling.WRITING, timeout):
+                rest = partial(self._finish_cancel, request, status, None)
+                with suppress(RuntimeError):  # no thread can start while the interpreter exits
+                    threading.Thread(target=rest, name="minibroker-cancel", daemon=True).start()
+                return
+            status = request.poll()
+        request.finish()
 
     def _raise_if_failed(self, results: Sequence[Any]) -> None:
         for result in results:
@@ -210,10 +248,12 @@ class Database:
             raise DriverError(_describe(error)) from error
 
     def close(self) -> None:
-        """Disconnect, without waiting for an unresponsive server."""
+        """Disconnect. An unfinished statement is cancelled after `WAIT_INTERVAL` of silence."""
         self._is_closed = True
-        with self.lock:
-            self._connection.close()
+        if os.getpid() != self._process:  # the session belongs to the parent process
+            return
+        with self.lock, closing(self._connection), suppress(DriverError, self._error):
+            self._receive(WAIT_INTERVAL)
 
 
 def _describe(error: object) -> str:
