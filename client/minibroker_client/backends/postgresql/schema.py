@@ -39,6 +39,13 @@ have dead rows. Every lease would pass those index entries, so its cost would gr
 """
 ALREADY_EXISTS = frozenset({"23505", "42710", "42P06", "42P07"})
 """The SQLSTATEs of a creation that another client has just committed."""
+INSPECT = """
+SELECT max(format), (
+    SELECT string_agg(name, ', ') FROM unnest('{clients,messages,state,topology}'::text[]) AS name
+    WHERE NOT EXISTS (
+        SELECT FROM pg_index WHERE indrelid = to_regclass('{schema}.' || name) AND indisunique))
+FROM {schema}.state"""
+"""Returns the format, and the names of the tables that have no key."""
 
 
 class Schema:
@@ -60,12 +67,18 @@ class Schema:
         return template.replace("{schema}", self.quoted)
 
     def prepare(self, database: Database) -> None:
-        """Create the tables unless they exist, and check their format."""
+        """Create the tables unless they exist, and check their format and keys."""
         # `CREATE INDEX IF NOT EXISTS` would wait for every open transaction that has sent a job.
         has_schema, has_tables = self._find(database)
         if not has_tables:
             self._create(database, has_schema)
-        found = database.run(self.sql("SELECT max(format) FROM {schema}.state"))[0][0]
+        [(found, without_key)] = database.run(self.sql(INSPECT))
+        # `pg_restore` adds the keys last, and fails if a client has written a duplicate row.
+        if without_key and not self._may_create and found in {None, FORMAT}:
+            raise DriverError(
+                f"PostgreSQL: tables in schema {self.name!r} have no primary key ({without_key}). "
+                "Wait for the restore to finish, or add the keys in docs/backends/postgresql.md"
+            )
         if found is None:  # the tables were truncated
             restore = "INSERT INTO {schema}.state VALUES ($1) ON CONFLICT DO NOTHING"
             database.run(self.sql(restore), FORMAT)

@@ -1,20 +1,23 @@
-"""Poolers, restricted roles, notifications and the number of connections."""
+"""Poolers, restricted roles, restores, notifications and the number of connections."""
 
 import re
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 
 import pytest
 
 from minibroker_client import JobClient, Queue, Worker
+from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.postgresql import listener, readiness
-from minibroker_client.exceptions import MiniBrokerClientError
+from minibroker_client.backends.postgresql.database import Database
+from minibroker_client.exceptions import MiniBrokerClientError, RecoverableConnectionError
 
 from ....support.installed import require_module
-from ....support.servers.postgresql import PgBouncer
+from ....support.servers.postgresql import PgBouncer, postgres_program
 from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, lease, outgoing, put
-from .admin import run
+from .admin import erase, run
 from .conftest import MANUAL
 
 
@@ -103,6 +106,79 @@ def test_a_role_without_ddl_rights_works_with_the_manuals_sql(
             client.send("jobs", "sent", transaction=connection)
         assert received.get(timeout=TIMEOUT) == "sent"
         assert client.call("jobs", "called") == "called"
+
+
+@pytest.fixture
+def start_restore(server, schema, address):
+    """Return a function that dumps the schema, drops it, and returns a function to restore it."""
+
+    def call(program, *options, given=None):
+        command = [postgres_program(program), "--dbname", server.url, *options]
+        return subprocess.run(command, input=given, check=True, stdout=subprocess.PIPE).stdout
+
+    def start():
+        dump = call("pg_dump", "--format=custom", "--schema", schema)
+        erase(address)
+        return lambda section: call("pg_restore", "--section", section, given=dump)
+
+    return start
+
+
+@pytest.mark.integration
+def test_a_new_client_writes_nothing_during_a_restore(server, url, connect, start_restore, stack):
+    connect().SimpleQueue("jobs").put("dumped")
+    restore = start_restore()
+    for section in "pre-data", "data":
+        restore(section)
+        with pytest.raises(RecoverableConnectionError, match="no primary key.*restore"):
+            connect(create=False)
+        with (
+            JobClient(f"{url}&create=false") as client,
+            server.connect(autocommit=False) as connection,
+            pytest.raises(TimeoutError),
+        ):
+            client.send("jobs", "early", transaction=connection, timeout=0.1)
+    restore("post-data")
+    jobs = connect(create=False).SimpleQueue("jobs")
+    assert (jobs.get_nowait().payload, jobs.qsize()) == ("dumped", 0)
+
+
+@pytest.mark.integration
+def test_a_worker_resumes_after_a_restore(url, connect, start_restore, stack, caplog):
+    connect().SimpleQueue("jobs").queue.declare()
+    received = start_worker(stack, url, create=False)
+    restore = start_restore()
+    restore("pre-data")
+    wait_until(lambda: "no primary key" in caplog.text, lambda: caplog.text)
+    restore("data")
+    restore("post-data")
+    connect().SimpleQueue("jobs").put("later")
+    assert received.get(timeout=TIMEOUT) == "later"
+
+
+@pytest.mark.parametrize("table", ["clients", "messages", "state", "topology"])
+def test_each_table_needs_a_key_only_with_create_false(driver, open_driver, address, table):
+    run(address, f"ALTER TABLE {{schema}}.{table} DROP CONSTRAINT {table}_pkey")
+    with pytest.raises(DriverError, match=rf"no primary key \({table}\)"):
+        open_driver(create=False)
+    open_driver()
+    column = {"state": "format", "topology": "digest"}.get(table, "id")
+    run(address, f"CREATE UNIQUE INDEX ON {{schema}}.{table} ({column})")
+    open_driver(create=False)
+
+
+def test_truncated_tables_recover_with_create_false(driver, address, connect):
+    run(address, "TRUNCATE {schema}.state, {schema}.topology, {schema}.clients, {schema}.messages")
+    jobs = connect(create=False).SimpleQueue("jobs")
+    jobs.put("job")
+    assert jobs.get_nowait().payload == "job"
+
+
+def test_checking_the_keys_needs_no_round_trip(driver, open_driver, monkeypatch):
+    sent, execute = [], Database._execute
+    monkeypatch.setattr(Database, "_execute", lambda *call: sent.append(call) or execute(*call))
+    open_driver(create=False)
+    assert len(sent) == 3
 
 
 def test_no_client_waits_for_an_open_transaction(server, url, connect, stack):
