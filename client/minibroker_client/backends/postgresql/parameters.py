@@ -8,6 +8,7 @@ Source: PostgreSQL manual, "Connection Strings" and "SSL Support".
 from __future__ import annotations
 
 import math
+import re
 import ssl
 from typing import Any
 from urllib.parse import parse_qsl, unquote
@@ -26,6 +27,11 @@ DEFAULTS = {
     # The operating system's default of two hours exceeds the idle timeout of NAT gateways.
     "keepalives_idle": "60",
 }
+SQLALCHEMY_PARAMETERS = frozenset({
+    "async_fallback", "autocommit", "command_timeout", "plugin", "plugins",
+    "prepared_statement_cache_size",
+})  # fmt: skip
+"""The parameters that configure only the application's SQLAlchemy engine, and are ignored."""
 
 
 def libpq_parameters(address: Address) -> dict[str, Any]:
@@ -54,18 +60,38 @@ def _split_hosts(address: Address) -> tuple[str, str]:
 
 def _query_parameters(address: Address) -> dict[str, str]:
     options = options_for_urls(address.transport)
-    found = {name: text for name, text in parse_qsl(address.query) if name not in options}
+    pairs, not_for_libpq = parse_qsl(address.query), SQLALCHEMY_PARAMETERS.union(options)
+    found = {name: text for name, text in pairs if name not in not_for_libpq}
+    found |= _sqlalchemy_hosts(pairs)
+    if database := found.pop("database", None):  # asyncpg's name
+        found.setdefault("dbname", database)
     if mode := found.pop("ssl", None):  # JDBC has `ssl=true`, and asyncpg `ssl=require`
         flag = BOOLEANS.get(mode.lower())
         found.setdefault("sslmode", mode if flag is None else "require" if flag else "disable")
     conninfo = import_optional("psycopg", "postgresql").pq.Conninfo
     known = [each.keyword.decode() for each in conninfo.get_defaults()]
     for name in sorted(found.keys() - known):
+        hint = did_you_mean(name, [*known, *sorted(not_for_libpq)])
         raise ValueError(
             f"unknown parameter {name!r} in postgresql:// URL: it is neither a transport option "
-            f"nor a parameter of the installed libpq{did_you_mean(name, [*known, *options])}"
+            f"nor a parameter of the installed libpq{hint}"
         )
     return found
+
+
+def _sqlalchemy_hosts(pairs: list[tuple[str, str]]) -> dict[str, str]:
+    """Convert `host=a:1&host=b:2`. Without any port, the last `host` applies, as in libpq."""
+    found = [
+        match.groups() if (match := re.fullmatch(r"([\w.-]*):(\d+)", text)) else (text, "")
+        for name, text in pairs
+        if name == "host"
+    ]
+    if not any(port for _, port in found):
+        return {}
+    if "port" in dict(pairs):
+        raise ValueError("postgresql:// URL: use either host=a:1&host=b:2 or host=a,b&port=1,2")
+    hosts, ports = zip(*found, strict=True)
+    return {"host": ",".join(hosts), "port": ",".join(ports)}
 
 
 def _tls_parameters(address: Address) -> dict[str, str]:

@@ -26,6 +26,12 @@ URLS = [
     "postgresql://me@[::1]:5433/sh%C3%B6p",
     "postgresql://a:1,[::1]:2,c/shop?target_session_attrs=read-write",
     "postgresql://a,b/shop",
+    "postgresql:///shop?host=a,b&port=1,2",
+    "postgresql:///shop?host=a,b,c&port=1,,3",
+    "postgresql:///shop?host=overridden&host=b",
+    "postgresql:///shop?host=::1",
+    "postgresql:///shop?host=/cloudsql/project:region:1",
+    "postgresql:///shop?host=@abstract:1",
     "postgresql://h/shop?options=-c%20search_path%3Dapp&application_name=web&keepalives_idle=7",
     "postgresql://h/shop?ssl=true&connect_timeout=9",
     "postgresql://?service=shop",
@@ -58,6 +64,34 @@ def test_other_libraries_schemes_are_accepted(scheme):
     assert is_backend_url(url)
 
 
+@pytest.mark.parametrize("scheme", ["postgresql", "postgresql+asyncpg"])
+@pytest.mark.parametrize(
+    ("given", "meaning"),
+    [
+        ("h/shop?prepared_statement_cache_size=0&sslmode=require", "h/shop?sslmode=require"),
+        ("h/shop?async_fallback=true&command_timeout=5&autocommit=true", "h/shop"),
+        ("h/shop?plugin=one&plugin=two&plugins=three", "h/shop"),
+        ("h/other?database=shop", "h/shop"),
+        ("/shop?host=a:1", "a:1/shop"),
+        ("/shop?host=a:1&host=b.example.com:2", "a:1,b.example.com:2/shop"),
+        ("/shop?host=a:1&host=b&host=::1&host=/run/db", "a:1,b,[::1],%2Frun%2Fdb/shop"),
+        ("overridden:9/shop?host=a&host=b:2", "a,b:2/shop"),
+    ],
+)
+def test_sqlalchemys_parameters_are_accepted(scheme, given, meaning):
+    require_module("psycopg")
+    url, expected = f"{scheme}://me:pw@{given}", parameters_of(f"postgresql://me:pw@{meaning}")
+    assert parameters_of(url) == expected
+    assert parameters_of(Connection(url).as_uri(include_password=True)) == expected
+
+
+def test_the_next_of_sqlalchemys_hosts_is_tried(server, connect, schema):
+    if server.service:
+        pytest.skip("a real service has no known login")
+    hosts = f"host={quote(str(server.home / 'missing'))}&host={server.host}:{server.port}"
+    declared(connect(f"postgresql+psycopg://postgres@/postgres?{hosts}&prefix={schema}"), "jobs")
+
+
 @pytest.mark.parametrize(("scheme", "is_replaced"), [("postgresql", True), ("redis", False)])
 def test_a_package_that_provides_the_scheme_is_still_used(scheme, is_replaced, monkeypatch):
     point = EntryPoint(scheme, "minibroker_client.transport.memory", transport.GROUP)
@@ -81,7 +115,12 @@ def test_a_secret_parameter_is_masked(name):
 
 @pytest.mark.parametrize(
     ("query", "text"),
-    [("sslmod=require", "did you mean 'sslmode'"), ("prefix=a%22b", "name of a PostgreSQL schema")],
+    [
+        ("sslmod=require", "did you mean 'sslmode'"),
+        ("prepared_statment_cache_size=0", "did you mean 'prepared_statement_cache_size'"),
+        ("host=127.0.0.1:1&port=1", "either host=a:1&host=b:2 or host=a,b&port=1,2"),
+        ("prefix=a%22b", "name of a PostgreSQL schema"),
+    ],
 )
 def test_an_invalid_parameter_is_rejected_before_connecting(query, text):
     require_module("psycopg")
