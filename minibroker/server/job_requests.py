@@ -15,9 +15,9 @@ from ..errors import AMQPError, InternalError, PreconditionFailed, ResourceError
 from ..jobs.requests import JobRequest, Operation, parse_states
 from ..model.channel import Channel
 from ..model.contents import JobResult, Peek
-from ..model.jobs import check_access
+from ..model.jobs import check_access, listed_jobs
 from ..wire.amqp import spec
-from ..wire.job_pages import ListedJob, pack_page
+from ..wire.job_pages import pack_page
 from ..wire.native import pack
 from .protocol import ServerConnection
 
@@ -101,13 +101,11 @@ class JobRequests:
     def _replies(self, method: Method, result: JobResult) -> list[spec.MethodRecord]:
         if isinstance(method, spec.JobsCancel):
             return [spec.JobsCancelOk(bool(result))]
-        if isinstance(result, Peek):
-            jobs = (
-                ListedJob(it.due_at, it.properties, it.body, it.state) for it in result.messages
-            )
-            data = pack_page(jobs, result.next)
-        else:
-            data = pack(result)
+        data = (
+            pack_page(listed_jobs(result), result.next)
+            if isinstance(result, Peek)
+            else pack(result)
+        )
         size = min(self._connection.frame_max or MAX_PART, MAX_PART) - PART_OVERHEAD
         *parts, last = (data[start : start + size] for start in range(0, len(data), size))
         reply = spec.JobsListOk if isinstance(method, spec.JobsList) else spec.JobsRequestOk

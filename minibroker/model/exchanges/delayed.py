@@ -101,19 +101,21 @@ class DelayedExchange(Exchange):
         """Yield the held messages from a due time and arrival number on, earliest first."""
         return self.schedule.starting_at((due, arrival))
 
+    def held_with_id(self, message_id: str) -> Iterator[list[HeldMessage]]:
+        """Yield the held messages with an ID, in steps between which the lock may be released."""
+        for arrivals in self.schedule.search(message_id):
+            held = filter(None, map(self.schedule.held, arrivals))
+            yield [each for each in held if each.message.properties.message_id == message_id]
+
     def discard_by_id(self, message_id: str) -> Iterator[int]:
         """Cancel the messages with an ID, in steps that each yield the number of messages removed.
 
         The broker lock may be released between steps.
         """
-        for arrivals in self.schedule.search(message_id):
-            count = 0
-            for arrival in arrivals:
-                message = self.schedule.get(arrival)
-                if message is not None and message.properties.message_id == message_id:
-                    self._cancel(message, arrival)
-                    count += 1
-            yield count
+        for found in self.held_with_id(message_id):
+            for _, arrival, message in found:
+                self._cancel(message, arrival)
+            yield len(found)
 
     def _cancel(self, message: Message, arrival: int) -> None:
         self._remove_held(message, arrival)
