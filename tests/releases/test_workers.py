@@ -9,7 +9,7 @@ from itertools import cycle
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker_client import RpcClient, Worker
+from minibroker_client import JobClient, Worker
 
 from ..client.backends.namespaces import KINDS, url_of
 from ..support.releases import LATEST, archive_of
@@ -55,7 +55,7 @@ def released(tmp_path):
 
 @pytest.mark.full
 def test_released_and_current_workers_count_crashes_together(released):
-    with TestBroker() as broker, RpcClient(broker.url) as client:
+    with TestBroker() as broker, JobClient(broker.url) as client:
         command = [sys.executable, "-P", "-c", SERVICE, broker.url]
         for body in ("poison", "healthy"):
             client.send("jobs", body, compression="zlib")
@@ -72,7 +72,7 @@ def test_released_and_current_workers_count_crashes_together(released):
 @pytest.mark.parametrize("kind", sorted(set(KINDS) - {"valkey", "ministack", "postgresql"}))
 def test_released_and_current_workers_run_each_others_retries_on_a_backend(released, kind):
     url, prefix = url_of(shared_server(kind)), f"t{secrets.token_hex(6)}"
-    with RpcClient(url, transport_options={"prefix": prefix}) as client:
+    with JobClient(url, transport_options={"prefix": prefix}) as client:
         client.send("jobs", "job")
     for variables, outcome in [(released, "fail"), ({}, "fail"), (released, "succeed")]:
         command = [sys.executable, "-P", "-c", RETRYING, url, prefix, outcome]
@@ -94,5 +94,52 @@ def test_current_worker_with_several_queues_runs_on_a_released_server(released):
         url = "minibroker://127.0.0.1:" + server.wait_for(r"port (\d+)", TIMEOUT)[1]
         worker = Worker(url)
         worker.handler("a")(worker.handler("b")(str))
-        with worker, RpcClient(url) as client:
+        with worker, JobClient(url) as client:
             assert [client.call(queue, 7) for queue in "ab"] == ["7", "7"]
+
+
+LISTING = """
+import sys
+from minibroker_client import RpcClient
+with RpcClient(sys.argv[1]) as client:
+    print(*(job.state for job in client.jobs("jobs")), client.cancel("jobs", "a"))
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
+def test_released_client_lists_and_cancels_jobs_on_a_current_server(released, scheme):
+    with TestBroker() as broker, JobClient(broker.url) as client:
+        for queue, delay in ("jobs", 0), ("jobs", 4096), ("jobs.dead", 0):
+            client.send(queue, 0, delay=delay, message_id="a")
+        command = [sys.executable, "-P", "-c", LISTING, broker.url.replace("amqp", scheme)]
+        output = subprocess.check_output(command, env=os.environ | released, timeout=TIMEOUT)
+    assert output.split() == b"delayed ready failed True".split()
+
+
+@pytest.mark.full
+def test_current_client_finds_a_job_on_a_released_server(released):
+    with ServerProcess([sys.executable, "-P", "-c", SERVER], None, os.environ | released) as server:
+        url = "amqp://127.0.0.1:" + server.wait_for(r"port (\d+)", TIMEOUT)[1]
+        with JobClient(url) as client:
+            client.send_many("jobs", range(150), message_id=str)
+            assert (client.job("jobs", "149").body, client.job("jobs", "150")) == (149, None)
+
+
+@pytest.mark.full
+def test_jobs_of_a_released_worker_on_postgresql_are_listed_and_changed(released):
+    url, prefix = url_of(shared_server("postgresql")), f"t{secrets.token_hex(6)}"
+
+    def run_released(source):
+        command = [sys.executable, "-P", "-c", source, url, prefix, "fail"]
+        subprocess.run(command, env=os.environ | released, timeout=TIMEOUT, check=True)
+
+    run_released(f"{RETRYING.replace('worker.run()', '')}with worker: pass")  # creates the schema
+    with JobClient(url, transport_options={"prefix": prefix}) as client:
+        sent = client.send("jobs", "job")
+        run_released(RETRYING.replace("retries=2", "retries=0"))
+        assert client.job("jobs", sent).state == "failed"
+        assert client.retry("jobs", sent)
+        run_released(RETRYING.replace("backoff=2", "backoff=4096"))
+        assert [(job.state, job.attempts) for job in client.jobs("jobs")] == [("retrying", 1)]
+        assert client.cancel("jobs", sent)

@@ -6,7 +6,7 @@ import runpy
 import secrets
 import shutil
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -14,7 +14,8 @@ import pytest
 from minibroker import Broker, Properties
 from minibroker.server.amqp import handshake
 from minibroker.storage.segments.segment import is_segment
-from minibroker.testing import TestBroker
+from minibroker.wire import job_pages
+from minibroker.wire.native import pack
 from minibroker_client import DoNotRetry, JobClient, Worker, aio
 from minibroker_client.exceptions import AccessRefused, ConnectionLost, NotSupported
 from minibroker_client.workers.sending import job_control
@@ -22,26 +23,8 @@ from minibroker_client.workers.sending import job_control
 from ...support.releases import ROOT
 from ...support.servers.shared import shared_server
 from ...support.waiting import wait_until
-from .flavours import Gate, fail, take_all
-
-SHARED = pytest.param("shared", marks=pytest.mark.integration)
-
-
-@pytest.fixture
-def url(request, tmp_path):
-    """Return a broker's URL. All but `memory` and `kit` store their data in `tmp_path / "data"`."""
-    kind, data = request.param, tmp_path / "data"
-    with ExitStack() as stack:
-        if kind in {"file", "shared"}:
-            yield data.as_uri() + ("?shared=true" if kind == "shared" else "")
-        elif kind == "memory":
-            yield f"memory://{secrets.token_hex(4)}"
-        elif kind == "kit":
-            yield stack.enter_context(TestBroker(strict=True)).url
-        else:
-            broker = stack.enter_context(Broker(data=data, fsync="never"))
-            server = None if kind == "object" else broker.listen("127.0.0.1")
-            yield server.url.replace("amqp", kind) if server else broker
+from .flavours import Gate, fail, publish, take_all
+from .urls import LISTING_URLS, SHARED, job_url  # noqa: F401 -- a fixture
 
 
 def ids(rpc, queue="jobs"):
@@ -77,10 +60,7 @@ def job_in_each_state(url, rpc):
             gate.open()
 
 
-EVERY_URL = ["file", SHARED, "object", "memory", "kit", "minibroker", "amqp"]
-
-
-@pytest.mark.parametrize("url", EVERY_URL, indirect=True)
+@pytest.mark.parametrize("url", LISTING_URLS, indirect=True)
 def test_jobs_in_every_state_are_listed_counted_and_changed(url):
     with JobClient(url) as rpc, job_in_each_state(url, rpc):
         jobs = {job.message_id: job for job in rpc.jobs("jobs")}
@@ -101,6 +81,7 @@ def test_jobs_in_every_state_are_listed_counted_and_changed(url):
             assert not rpc.retry("jobs", name)
             assert not rpc.discard("jobs", name)
         assert not rpc.cancel("jobs", "failed")
+        assert not rpc.cancel("jobs", "running")
         assert rpc.purge("jobs") == 2 + (ready.state == "ready")
         assert states(rpc, ["delayed", "retrying", "failed"]) == [("failed", "failed")]
         assert (rpc.discard("jobs", "failed"), states(rpc, "failed")) == (True, [])
@@ -122,7 +103,7 @@ def test_retried_job_gets_all_of_its_retries_again(serve, rpc, broker):
     assert not any(rpc.job_counts("jobs").values())
 
 
-@pytest.mark.parametrize("url", EVERY_URL, indirect=True)
+@pytest.mark.parametrize("url", LISTING_URLS, indirect=True)
 def test_jobs_are_listed_by_due_time_and_cancelled(url, monkeypatch):
     monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", 1)
     large = secrets.token_bytes(300_000)
@@ -141,6 +122,51 @@ def test_jobs_are_listed_by_due_time_and_cancelled(url, monkeypatch):
         assert [rpc.cancel("jobs", each) for each in ("a", "a", "c")] == [True, False, True]
         assert rpc.cancel("jobs", ready)
         assert (ids(rpc), ids(rpc, "jobs.other"), take_all(url, "jobs")) == (["b"], ["a"], [])
+
+
+@pytest.mark.parametrize("url", LISTING_URLS, indirect=True)
+def test_job_is_found_by_its_id_in_its_earliest_state(url):
+    with JobClient(url) as rpc:
+        assert rpc.job("jobs", "a") is None
+        rpc.send("jobs.dead", "failed", message_id="a")
+        rpc.send("jobs", "other", message_id="aa", headers={"message_id": "a"})
+        rpc.send("jobs.other", "other", message_id="a")
+        assert rpc.job("jobs", "a").body == "failed"
+        rpc.send("jobs", "ready", message_id="a")
+        assert rpc.job("jobs", "a").body == "ready"
+        for delay in (8192, 4096):
+            rpc.send("jobs", delay, message_id="a", delay=delay)
+        assert rpc.job("jobs", "a").body == 4096
+        assert (rpc.cancel("jobs", "a"), rpc.discard("jobs", "a")) == (True, True)
+        assert (rpc.job("jobs", "a"), states(rpc)) == (None, [("aa", "ready")])
+
+
+@pytest.mark.parametrize("url", ["file", "postgresql"], indirect=True)
+@pytest.mark.parametrize("text", ["é€😀", "a\"b\\c'", "%_", "$queue", "{schema}"])
+def test_ids_and_queue_names_stay_text(url, text):
+    with JobClient(url) as rpc:
+        rpc.send(text, 0, message_id="other", delay=4096)
+        rpc.send(text, 1, message_id=text)
+        rpc.send(f"{text}.dead", 2, message_id=text)
+        assert (rpc.job(text, text).body, rpc.cancel(text, text)) == (1, True)
+        assert rpc.retry(text, text)
+        assert [(job.body, job.state) for job in rpc.jobs(text)] == [(0, "delayed"), (2, "ready")]
+
+
+@pytest.mark.parametrize("url", LISTING_URLS, indirect=True)
+def test_loop_over_failed_jobs_also_retries_those_without_an_id(url):
+    with JobClient(url) as rpc:
+        rpc.send("jobs", "ready")
+        rpc.send_many("jobs.dead", ["skipped"] * 40)
+        publish(url, 1, 2, routing_key="jobs.dead")
+        rpc.send("jobs.dead", 3)
+        for call in (rpc.job, rpc.cancel, rpc.discard):
+            with pytest.raises(ValueError, match="message_id"):
+                call("jobs", "")
+        for job in rpc.jobs("jobs", state="failed"):
+            assert job.body == "skipped" or rpc.retry("jobs", job.message_id)
+        assert not rpc.retry("jobs", "")
+        assert [job.body for job in rpc.jobs("jobs")] == ["ready", 1, 2, 3, *["skipped"] * 40]
 
 
 CHANGES = {
@@ -182,6 +208,7 @@ def test_asyncio_client_lists_and_cancels(broker):
             assert [(job.message_id, job.state) async for job in rpc.jobs("jobs")] == [
                 (sent, "delayed")
             ]
+            assert (await rpc.job("jobs", sent)).body == 1
             assert await rpc.cancel("jobs", sent)
 
     asyncio.run(main())
@@ -236,6 +263,7 @@ CALLS = {
     "waiting jobs": lambda rpc: rpc.jobs("jobs", ["ready", "retrying"]),
     "purge": lambda rpc: rpc.purge("jobs"),
     "jobs": lambda rpc: rpc.jobs("jobs"),
+    "job": lambda rpc: rpc.job("jobs", "a"),
     "purge failed": lambda rpc: rpc.purge("jobs", "failed"),
     "discard": lambda rpc: rpc.discard("jobs", "a"),
     "retry": lambda rpc: rpc.retry("jobs", "a"),
@@ -262,8 +290,8 @@ def working_calls(rpc, error, text):
     [
         ("^jobs.dead$", ".*", 0, "'jobs'"),
         ("^jobs$", ".*", 5, "'jobs.dead'"),
-        ("^jobs(.dead)?$", "", 8, "'amq.default'"),
-        ("^jobs(.dead)?$", "^amq.default$", 9, ""),
+        ("^jobs(.dead)?$", "", 9, "'amq.default'"),
+        ("^jobs(.dead)?$", "^amq.default$", 10, ""),
     ],
 )
 def test_each_call_requires_its_permissions(read, write, allowed, refused):
@@ -279,6 +307,29 @@ def test_broker_of_0_4_still_lists_delayed_jobs_and_cancels(broker, monkeypatch)
     monkeypatch.setattr(handshake, "job_features", lambda _: "job_requests")
     with JobClient(broker.url) as rpc:
         assert working_calls(rpc, NotSupported, "Upgrade it") == ["delayed_jobs", "cancel"]
+
+
+def test_broker_of_0_5_cannot_retry_a_job_without_an_id(broker, monkeypatch):
+    monkeypatch.setattr(handshake, "job_features", lambda _: "job_requests job_states")
+    with JobClient(broker.url) as rpc:
+        assert working_calls(rpc, NotSupported, "") == list(CALLS)
+        with pytest.raises(NotSupported, match="no ID. Upgrade it"):
+            rpc.retry("jobs", "")
+
+
+def test_pages_have_only_the_fields_of_0_5_and_may_gain_others(broker, monkeypatch):
+    sent = []
+
+    def pack_with_more(page):
+        sent.append(page)
+        return pack([[[*row, "a later field"] for row in page[0]], page[1], "another one"])
+
+    monkeypatch.setattr(job_pages, "pack", pack_with_more)
+    with JobClient(broker.url) as rpc:
+        rpc.send("jobs", 0, message_id="a")
+        assert states(rpc) == [("a", "ready")]
+    [([row], _following)] = sent
+    assert len(row) == 4
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """The `postgresql://` and `postgres://` transport.
 
-`schema` defines the tables, and `transactions` inserts jobs in the application's own transaction.
+`schema` defines the tables, `transactions` inserts jobs in the application's own transaction, and
+`jobs` lists and changes them.
 """
 
 from __future__ import annotations

@@ -71,7 +71,8 @@ class PostgresDriver:
         # A pooler may lend the listening session to the application, which never reads from it.
         self._may_listen = self.database.is_direct if notify is None else bool(notify)
 
-    def _run(self, statement: str, *parameters: Parameter) -> list[Row]:
+    def run(self, statement: str, *parameters: Parameter) -> list[Row]:
+        """Run and commit a statement on the driver's schema, and return its rows."""
         return self.database.run(self.schema.sql(statement), *parameters)
 
     # -- Queues
@@ -101,13 +102,13 @@ class PostgresDriver:
         self._readiness.forget(escape(queue))
         self._written.discard(queue)
         for each in statements.DELETE:
-            self._delete_in_batches(each, escape(queue), last_id, digest(entity_key("q", queue)))
+            self.delete_in_batches(each, escape(queue), last_id, digest(entity_key("q", queue)))
 
     def size(self, queue: str) -> int:
         """Return the number of ready messages."""
         if self._count_limit is None:
-            return int(self._run(statements.COUNT, escape(queue))[0][0])
-        return int(self._run(statements.LIMITED_COUNT, escape(queue), self._count_limit)[0][0])
+            return int(self.run(statements.COUNT, escape(queue))[0][0])
+        return int(self.run(statements.LIMITED_COUNT, escape(queue), self._count_limit)[0][0])
 
     def limit_counts(self, limit: int) -> None:
         """Let `size` stop counting at `limit` from now on."""
@@ -115,11 +116,12 @@ class PostgresDriver:
 
     def purge(self, queue: str) -> int:
         """Delete the ready messages and return their number."""
-        return sum(self._delete_in_batches(each, escape(queue)) for each in statements.PURGE)
+        return sum(self.delete_in_batches(each, escape(queue)) for each in statements.PURGE)
 
-    def _delete_in_batches(self, statement: str, *parameters: Parameter) -> int:
+    def delete_in_batches(self, statement: str, *parameters: Parameter) -> int:
+        """Repeat a statement until it has deleted less than a batch, and return the total."""
         total = 0
-        while (count := int(self._run(statement, *parameters)[0][0])) == statements.BATCH_SIZE:
+        while (count := int(self.run(statement, *parameters)[0][0])) == statements.BATCH_SIZE:
             total += count
         return total + count
 
@@ -202,7 +204,7 @@ class PostgresDriver:
     def _take(self, statement: str, queue: str, limit: int, *more: Parameter) -> list[Leased]:
         name, number = escape(queue), secrets.randbits(62)
         self._last_leases.append((name, number))
-        rows = self._run(statement, name, limit, self._lease_ms, number, *more)
+        rows = self.run(statement, name, limit, self._lease_ms, number, *more)
         return statements.decode_rows(queue, rows)
 
     def _start_listening(self) -> None:
@@ -215,7 +217,7 @@ class PostgresDriver:
         self._last_leases = []
         name = escape(queue)
         [(_, is_ready, _)] = self.topology.run(statements.POLL, array([name]), limit)
-        head = self._run(statements.EXPIRY_TIMES, name, limit + 1) if is_ready else []
+        head = self.run(statements.EXPIRY_TIMES, name, limit + 1) if is_ready else []
         expired = takewhile(lambda row: row[1] is not None and row[1] <= now, head[:limit])
         ids = [row[0] for row in expired]
         leased = self._take(statements.LEASE_BY_ID, queue, limit, array(ids)) if ids else []
@@ -228,7 +230,7 @@ class PostgresDriver:
     def abandon(self) -> None:
         """Requeue the messages taken by the last `lease` call."""
         for name, number in self._last_leases:
-            self._run(statements.ABANDON, name, self._lease_ms, number)
+            self.run(statements.ABANDON, name, self._lease_ms, number)
 
     # -- Settling
 
@@ -250,7 +252,7 @@ class PostgresDriver:
 
     def _settle(self, statement: str, leases: Sequence[Leased], *more: Parameter) -> list[Row]:
         ids, tokens = ([each.token[column] for each in leases] for column in (0, 1))
-        return self._run(statement, array(ids), array(tokens), *more)
+        return self.run(statement, array(ids), array(tokens), *more)
 
     def close(self) -> None:
         """Close the connections."""

@@ -43,9 +43,10 @@ INSPECT = """
 SELECT max(format), (
     SELECT string_agg(name, ', ') FROM unnest('{clients,messages,state,topology}'::text[]) AS name
     WHERE NOT EXISTS (
-        SELECT FROM pg_index WHERE indrelid = to_regclass('{schema}.' || name) AND indisunique))
+        SELECT FROM pg_index WHERE indrelid = to_regclass('{schema}.' || name) AND indisunique)),
+    '{schema}.state'::regclass::bigint
 FROM {schema}.state"""
-"""Returns the format, and the names of the tables that have no key."""
+"""Returns the format, the names of the tables that have no key, and the OID of `state`."""
 
 
 class Schema:
@@ -61,10 +62,15 @@ class Schema:
             )
         self.quoted = f'"{self.name}"'
         self._may_create = address.options.get("create", True)
+        self._same_tables = "true"
 
     def sql(self, template: str) -> str:
-        """Replace `{schema}` in a statement. An identifier cannot be a parameter."""
-        return template.replace("{schema}", self.quoted)
+        """Replace `{schema}` and `{same_tables}`. An identifier cannot be a parameter.
+
+        With `create=False`, the condition `{same_tables}` is false once a restore has replaced the
+        tables. The planner evaluates it.
+        """
+        return template.replace("{same_tables}", self._same_tables).replace("{schema}", self.quoted)
 
     def prepare(self, database: Database) -> None:
         """Create the tables unless they exist, and check their format and keys."""
@@ -72,13 +78,15 @@ class Schema:
         has_schema, has_tables = self._find(database)
         if not has_tables:
             self._create(database, has_schema)
-        [(found, without_key)] = database.run(self.sql(INSPECT))
+        [(found, without_key, oid)] = database.run(self.sql(INSPECT))
         # `pg_restore` adds the keys last, and fails if a client has written a duplicate row.
         if without_key and not self._may_create and found in {None, FORMAT}:
             raise DriverError(
                 f"PostgreSQL: tables in schema {self.name!r} have no primary key ({without_key}). "
                 "Wait for the restore to finish, or add the keys in docs/backends/postgresql.md"
             )
+        if not self._may_create:
+            self._same_tables = f"CAST('{self.quoted}.state' AS regclass) = CAST({oid} AS oid)"
         if found is None:  # the tables were truncated
             restore = "INSERT INTO {schema}.state VALUES ($1) ON CONFLICT DO NOTHING"
             database.run(self.sql(restore), FORMAT)

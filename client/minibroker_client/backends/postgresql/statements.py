@@ -2,7 +2,7 @@
 
 A queue changes size faster than its statistics, so a statement's plan must not depend on them. Each
 search has the order of its index and a limit. If the planner believes that the queue is shorter
-than the limit, it reads and sorts the whole queue; see `_first`.
+than the limit, it reads and sorts the whole queue; see `first_rows`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from ..core.driver import MAX_PREFETCH_BYTES, Leased, Outgoing
 from ..core.fields import PARSE_ERRORS, message_from_fields, message_to_fields
-from .database import DURABLE_COMMIT, Row, escape
+from .database import ACK_COMMIT, DURABLE_COMMIT, Row, escape
 from .topology_table import STATE, VERSION
 
 BATCH_SIZE = 2000
@@ -28,7 +28,7 @@ IS_HELD = "id = ANY($1::bigint[]) AND token = ANY($2::bigint[])"
 """Each token is a random number plus the row's ID, so that it matches only its own lease."""
 
 
-def _first(columns: str, condition: str, order: str, limit: object, lock: str = "") -> str:
+def first_rows(columns: str, condition: str, order: str, limit: object, lock: str = "") -> str:
     """Return a query for the first rows in an index.
 
     The planner cannot see the inner limit, so it prefers the index, which needs no sorting. The
@@ -58,11 +58,11 @@ RETURNING CASE WHEN CAST({channel} AS text) <> ''
 
 
 PUT = f"""
-WITH inserted AS ({insert("$1", "$2", "$3")})
-SELECT {VERSION}, {DURABLE_COMMIT} FROM {STATE}"""
+WITH inserted AS ({insert("$1", "$2", "$3", "{same_tables}")})
+SELECT {VERSION}, {DURABLE_COMMIT} FROM {STATE} WHERE {{same_tables}}"""
 
 _SKIP_LOCKED = "FOR UPDATE SKIP LOCKED"
-_DUE_ROWS = _first("id", f"queue = name AND {IS_DUE}", "due", "$2", _SKIP_LOCKED)
+_DUE_ROWS = first_rows("id", f"queue = name AND {IS_DUE}", "due", "$2", _SKIP_LOCKED)
 POLL = f"""
 WITH queues AS (SELECT unnest($1::text[]) AS name),
 released AS (
@@ -91,7 +91,7 @@ RETURNING -priority, id, token, deliveries - 1, expires, fields, body"""
 
 def _ids_within_size_limit(condition: str) -> str:
     columns = "id, priority, octet_length(body) AS size"
-    head = _first(columns, condition, READY_ORDER, "$2", _SKIP_LOCKED)
+    head = first_rows(columns, condition, READY_ORDER, "$2", _SKIP_LOCKED)
     return f"""ANY(ARRAY(
     SELECT id FROM (
         SELECT id, sum(size) OVER (ORDER BY {READY_ORDER}) - size AS earlier FROM ({head}) AS sized
@@ -107,10 +107,10 @@ LEASE_ONE = _lease(
 )
 """Replaces `LEASE` for one row, because it is quicker to plan."""
 LEASE_BY_ID = _lease(_ids_within_size_limit(f"{_IS_READY} AND id = ANY($5::bigint[])"))
-EXPIRY_TIMES = _first("id, expires", _IS_READY, READY_ORDER, "$2")
+EXPIRY_TIMES = first_rows("id, expires", _IS_READY, READY_ORDER, "$2")
 ACK = f"""
 DELETE FROM {{schema}}.messages WHERE {IS_HELD}
-RETURNING token, set_config('synchronous_commit', 'off', true)"""
+RETURNING token, {ACK_COMMIT}"""
 """The commit does not wait for the disk or a standby. Losing an ack only causes a redelivery."""
 RENEW = f"""
 UPDATE {{schema}}.messages SET due = clock_timestamp() + $3 * {MILLISECOND}
@@ -126,15 +126,14 @@ SELECT (SELECT count(*) FROM {{schema}}.messages WHERE {_IS_READY})
     + (SELECT count(*) FROM {{schema}}.messages WHERE queue = $1 AND {IS_DUE})"""
 LIMITED_COUNT = f"""
 SELECT least($2::integer, count(*)) FROM (
-    ({_first("id", _IS_READY, READY_ORDER, "$2")})
-    UNION ALL ({_first("id", f"queue = $1 AND {IS_DUE}", "due", "$2")})) AS found"""
+    ({first_rows("id", _IS_READY, READY_ORDER, "$2")})
+    UNION ALL ({first_rows("id", f"queue = $1 AND {IS_DUE}", "due", "$2")})) AS found"""
 
 
 def _delete(condition: str, order: str) -> str:
+    batch = first_rows("id", condition, order, BATCH_SIZE, "FOR UPDATE")
     return f"""
-WITH gone AS (
-    DELETE FROM {{schema}}.messages
-    WHERE id = ANY(ARRAY({_first("id", condition, order, BATCH_SIZE, "FOR UPDATE")})) RETURNING 1)
+WITH gone AS (DELETE FROM {{schema}}.messages WHERE id = ANY(ARRAY({batch})) RETURNING 1)
 SELECT count(*) FROM gone"""
 
 
@@ -165,12 +164,18 @@ def encode_rows(batch: Sequence[Outgoing], max_priorities: Mapping[str, int]) ->
 def decode_rows(queue: str, rows: list[Row]) -> list[Leased]:
     """Decode and sort the rows that a lease has returned."""
     return [
-        Leased(queue, (id_, token), message_from_fields(_fields(text), body, queue), count, expires)
+        Leased(
+            queue,
+            (id_, token),
+            message_from_fields(parse_fields(text), body, queue),
+            count,
+            expires,
+        )
         for _, id_, token, count, expires, text, body in sorted(rows)
     ]
 
 
-def _fields(text: str | None) -> dict[str, str]:
+def parse_fields(text: str | None) -> dict[str, str]:
     """Parse the `fields` column. Another program may have omitted it, or stored other values."""
     try:
         return {

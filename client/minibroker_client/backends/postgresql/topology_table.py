@@ -23,7 +23,9 @@ VERSION = "state.epoch # state.tableoid::bigint, state.changes, state.stamp"
 """The first columns of each statement that is passed to `PostgresTopology.run`."""
 _CHANGE = "UPDATE {schema}.state SET changes = changes + 1, stamp = random() * 1e15"
 ADD = f"""
-WITH new AS (INSERT INTO {{schema}}.topology VALUES ($1, $2, $3) ON CONFLICT DO NOTHING RETURNING 1)
+WITH new AS (
+    INSERT INTO {{schema}}.topology SELECT $1, $2, $3 WHERE {{same_tables}}
+    ON CONFLICT DO NOTHING RETURNING 1)
 {_CHANGE} WHERE EXISTS (SELECT FROM new) RETURNING {VERSION}, {DURABLE_COMMIT}"""
 # The condition makes the statement lock the entries before `state`, as `ADD` does.
 REMOVE = f"""
@@ -124,6 +126,7 @@ class PostgresTopology:
                     return value
             if found := self.load_keys([key]):
                 return found[key]
+            self.run(f"SELECT {VERSION} FROM {STATE} WHERE {{same_tables}}")  # fails if restored
 
     def remove(self, keys: Sequence[str]) -> None:
         """Delete the entries with the given keys."""

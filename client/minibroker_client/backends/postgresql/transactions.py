@@ -74,7 +74,7 @@ class Target:
         mark, condition = connection.placeholder.format, "true"
         if if_unchanged:
             condition = (
-                f"EXISTS (SELECT FROM {{schema}}.topology "
+                f"{{same_tables}} AND EXISTS (SELECT FROM {{schema}}.topology "
                 f"WHERE digest = {mark('digest')} AND value = {mark('entry')})"
             )
         statement = statements.insert(mark("rows"), mark("bodies"), mark("channel"), condition)

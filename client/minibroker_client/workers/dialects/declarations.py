@@ -23,22 +23,31 @@ DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
 """The arguments of a delay queue that loses nothing, and that an operator can inspect."""
 
 
-async def declare_work_queue(pool: ChannelPool, name: str, definition: Queue | None) -> None:
-    """Declare a queue from its definition. Without one, accept any existing queue of that name."""
+async def declare_work_queue(
+    pool: ChannelPool, name: str, definition: Queue | None
+) -> dict[str, Any] | None:
+    """Declare a queue from its definition. Without one, accept any existing queue of that name.
+
+    Returns the queue's arguments and unusual flags, or `None` if the broker has not confirmed them.
+    """
     if definition is None:
-        await ensure_queue(pool, name, {})
-    elif not definition.no_declare:
-        try:
-            await _declare_with_bindings(pool, definition, {})
-        except PreconditionFailed as error:
-            if current_setting(error) != (DELIVERY_LIMIT, NO_DELIVERY_LIMIT[DELIVERY_LIMIT]):
-                error.add_note(
-                    "Pass the same Queue to the handler and to `send`, or only the queue's name to "
-                    "use the existing queue as it is."
-                )
-                raise
-            # It is another handler's dead-letter queue.
-            await _declare_with_bindings(pool, definition, NO_DELIVERY_LIMIT)
+        return None if await ensure_queue(pool, name, {}) is None else {}
+    if definition.no_declare:
+        return None
+    try:
+        await _declare_with_bindings(pool, definition, {})
+    except PreconditionFailed as error:
+        if current_setting(error) != (DELIVERY_LIMIT, NO_DELIVERY_LIMIT[DELIVERY_LIMIT]):
+            error.add_note(
+                "Pass the same Queue to the handler and to `send`, or only the queue's name to "
+                "use the existing queue as it is."
+            )
+            raise
+        # It is another handler's dead-letter queue.
+        await _declare_with_bindings(pool, definition, NO_DELIVERY_LIMIT)
+    usual = {"durable": True, "exclusive": False, "auto_delete": False}
+    flags = {name: not value for name, value in usual.items() if getattr(definition, name) != value}
+    return (definition._arguments() or {}) | flags
 
 
 async def ensure_queue(pool: ChannelPool, name: str, arguments: dict[str, Any]) -> Declared | None:

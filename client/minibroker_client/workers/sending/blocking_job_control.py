@@ -37,10 +37,28 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
         """
         return self._iterate(JobPages(JobInfo, queue, state, timeout))
+
+    def job(
+        self, queue: str | Queue, message_id: str, *, timeout: float | None = 30
+    ) -> JobInfo | None:
+        """Return the job with an ID, or `None` if it has succeeded, was removed or never existed.
+
+        If several jobs have this ID, the result is the one whose state `jobs` lists first.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Raises:
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            AccessRefused: The user may not read the queue and `QUEUE.dead`.
+        """
+        return self._run(lambda client: client.job(queue, message_id, timeout=timeout))
 
     def delayed_jobs(
         self, queue: str | Queue, *, timeout: float | None = 30
@@ -55,7 +73,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
@@ -68,7 +86,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         return self._run(lambda client: client.job_counts(queue, timeout=timeout))
@@ -77,7 +95,7 @@ class BlockingJobControl:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, which takes 3 to 7 seconds per million.
+        this returns. The search reads all waiting jobs, until repeated searches have indexed them.
 
         Args:
             queue: The queue that the job was sent to.
@@ -89,7 +107,7 @@ class BlockingJobControl:
             if a consumer has a job with this ID. That job then keeps its retries.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
@@ -99,7 +117,8 @@ class BlockingJobControl:
     def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
-        If several failed jobs have this ID, the oldest one is retried.
+        If several failed jobs have this ID, the oldest one is retried. An empty ID selects the
+        oldest one that has no ID.
 
         Args:
             queue: The queue that the job was sent to.
@@ -110,7 +129,7 @@ class BlockingJobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`, or may not publish.
             PreconditionFailed: The queue is full or missing, so the job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
@@ -129,7 +148,7 @@ class BlockingJobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
@@ -149,7 +168,7 @@ class BlockingJobControl:
             after a lost connection, this counts only the repetition.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """

@@ -46,13 +46,40 @@ class JobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
         """
         pages = JobPages(JobInfo, queue, state, timeout)
         while pages.has_more:
             for job in await pages.fetch(self._job_requests()):
                 yield job
+
+    async def job(
+        self,
+        queue: str | Queue,
+        message_id: str,
+        *,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+    ) -> JobInfo | None:
+        """Return the job with an ID, or `None` if it has succeeded, was removed or never existed.
+
+        If several jobs have this ID, the result is the one whose state `jobs` lists first.
+
+        Args:
+            queue: The queue that the job was sent to.
+            message_id: The ID that `send` returned.
+            timeout: Maximum time to connect and to wait for the broker, in seconds.
+
+        Raises:
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            AccessRefused: The user may not read the queue and `QUEUE.dead`.
+        """
+        pages = JobPages(JobInfo, queue, None, timeout, _checked_id(message_id))
+        while pages.has_more:  # a server of 0.5.0 ignores the ID, and lists all jobs
+            for job in await pages.fetch(self._job_requests()):
+                if job.message_id == message_id:
+                    return job
+        return None
 
     async def delayed_jobs(
         self,
@@ -70,7 +97,7 @@ class JobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         pages = JobPages(DelayedJob, queue, "delayed", timeout)
@@ -91,7 +118,7 @@ class JobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         return dict(await self._perform(JobRequest("count", name_of(queue)), timeout))
@@ -106,7 +133,7 @@ class JobControl:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, which takes 3 to 7 seconds per million.
+        this returns. The search reads all waiting jobs, until repeated searches have indexed them.
 
         Args:
             queue: The queue that the job was sent to.
@@ -118,7 +145,7 @@ class JobControl:
             if a consumer has a job with this ID. That job then keeps its retries.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
@@ -134,7 +161,8 @@ class JobControl:
     ) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
-        If several failed jobs have this ID, the oldest one is retried.
+        If several failed jobs have this ID, the oldest one is retried. An empty ID selects the
+        oldest one that has no ID.
 
         Args:
             queue: The queue that the job was sent to.
@@ -145,7 +173,7 @@ class JobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`, or may not publish.
             PreconditionFailed: The queue is full or missing, so the job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
@@ -170,7 +198,7 @@ class JobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
@@ -196,7 +224,7 @@ class JobControl:
             after a lost connection, this counts only the repetition.
 
         Raises:
-            NotSupported: The URL leads to RabbitMQ, a backend or an older MiniBroker.
+            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
@@ -206,8 +234,8 @@ class JobControl:
     async def _change_job(
         self, operation: Operation, queue: str | Queue, message_id: str, seconds: float | None
     ) -> bool:
-        if not message_id or not isinstance(message_id, str):
-            raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
+        if (operation, message_id) != ("retry", ""):  # deleting the wrong job cannot be undone
+            _checked_id(message_id)
         return bool(await self._perform(JobRequest(operation, name_of(queue), message_id), seconds))
 
     async def _perform(self, request: JobRequest, seconds: float | None) -> Any:
@@ -230,16 +258,27 @@ class JobControl:
         return result
 
 
+def _checked_id(message_id: object) -> str:
+    if not message_id or not isinstance(message_id, str):
+        raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
+    return message_id
+
+
 class JobPages(Generic[J]):
     """The progress of one listing. Later pages are larger, to save requests."""
 
     def __init__(
-        self, kind: type[J], queue: str | Queue, state: States, seconds: float | None
+        self,
+        kind: type[J],
+        queue: str | Queue,
+        state: States,
+        seconds: float | None,
+        message_id: str = "",
     ) -> None:
         check_timeout(seconds)
         self.has_more, self._kind, self._seconds = True, kind, seconds
         states = parse_states(state, STATES)
-        self._request = JobRequest("list", name_of(queue), states=states, count=FIRST_PAGE_SIZE)
+        self._request = JobRequest("list", name_of(queue), message_id, states, FIRST_PAGE_SIZE)
 
     async def fetch(self, requests: Requests) -> list[J]:
         """Return the next page."""

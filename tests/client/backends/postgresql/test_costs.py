@@ -2,12 +2,14 @@
 
 import json
 import time
+from itertools import islice
 
 import pytest
 
 from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import PostgresDriver, readiness
 from minibroker_client.backends.postgresql.database import Database
+from minibroker_client.workers.sending import job_control
 
 from ....support.servers.postgresql import PostgresServer
 from ....support.waiting import TIMEOUT, wait_until
@@ -46,13 +48,13 @@ def test_a_backlog_adds_no_work_whatever_the_statistics(
     driver, statements, monkeypatch, size, statistics
 ):
     monkeypatch.setattr("minibroker_client.backends.postgresql.database.REPLY_TIMEOUT", 100)
-    driver._run("ALTER TABLE {schema}.messages SET (autovacuum_enabled = off)")
+    driver.run("ALTER TABLE {schema}.messages SET (autovacuum_enabled = off)")
     if statistics == "when empty":
-        driver._run("VACUUM ANALYZE {schema}.messages")
+        driver.run("VACUUM ANALYZE {schema}.messages")
     for delay in ("1 day", None):
-        driver._run(FILL, size, delay)
+        driver.run(FILL, size, delay)
     if statistics == "current":
-        driver._run("ANALYZE {schema}.messages")
+        driver.run("ANALYZE {schema}.messages")
     statements.clear()
     put(driver, b"job")
     leased = driver.lease([("q", 1), *((f"idle{number}", 1) for number in range(3))], 0)
@@ -66,7 +68,27 @@ def test_a_backlog_adds_no_work_whatever_the_statistics(
         cost, pages = explain(driver, statement, *parameters)
         assert cost < JIT_ABOVE_COST / 2, statement
         assert pages < 100, statement  # the backlog has over 300
-    driver._run("DROP SCHEMA {schema} CASCADE")
+    driver.run("DROP SCHEMA {schema} CASCADE")
+
+
+@pytest.mark.parametrize(
+    ("delay", "statistics"), [(None, "none"), (None, "current"), ("1 day", "current")]
+)
+def test_later_pages_of_jobs_read_only_their_own_rows(
+    driver, url, statements, monkeypatch, statistics, delay
+):
+    monkeypatch.setattr(job_control, "MAX_PAGE_SIZE", 400)
+    driver.run("ALTER TABLE {schema}.messages SET (autovacuum_enabled = off)")
+    driver.run(FILL.replace("now()", "clock_timestamp()"), 50_000, delay)
+    if statistics == "current":
+        driver.run("ANALYZE {schema}.messages")
+    with JobClient(url) as client:
+        jobs = client.jobs("q")
+        statements.clear()
+        next(islice(jobs, 10_000, None))
+        cost, pages = explain(driver, *statements[-1])
+    assert cost < JIT_ABOVE_COST / 2
+    assert pages < 100  # the backlog has over 300
 
 
 def test_only_the_application_counts_a_backlog(url, connect, statements):
@@ -92,7 +114,7 @@ def test_due_messages_are_made_ready_as_fast_as_they_are_leased(
     monkeypatch.setattr(readiness, "BUSY_POLL_INTERVAL", 1000)
     monkeypatch.setattr(readiness, "MAX_POLL_INTERVAL", 1000)
     driver._readiness.on_listening(True)
-    driver._run(FILL, 1200, "-1 day")
+    driver.run(FILL, 1200, "-1 day")
     assert [len(driver.lease([("q", 100)], TIMEOUT)) for _ in range(12)] == [100] * 12
     assert sum("released" in each for each, *_ in statements) == 3
 
@@ -118,18 +140,18 @@ def test_the_tables_stop_growing_under_steady_traffic(tmp_path, backlog):
         driver_factory(address_of(server.url, {}), PostgresDriver) as open_driver,
     ):
         driver, sizes, per_round = open_driver(), [], 6000
-        driver._run(FILL, backlog, "1 day")
+        driver.run(FILL, backlog, "1 day")
         row = "FROM pg_stat_user_tables WHERE relid = '{schema}.messages'::regclass"
 
         def is_vacuumed():
-            [(deleted, dead)] = driver._run(f"SELECT n_tup_del, n_dead_tup {row}")
+            [(deleted, dead)] = driver.run(f"SELECT n_tup_del, n_dead_tup {row}")
             return deleted >= per_round * len(sizes) and dead <= 10_000
 
         for _ in range(12):
             for _ in range(per_round // 500):
                 driver.put([outgoing(bytes(300))] * 500)
                 driver.ack(lease(driver, 500))
-            sizes += driver._run(f"SELECT pg_total_relation_size(relid) {row}")[0]
+            sizes += driver.run(f"SELECT pg_total_relation_size(relid) {row}")[0]
             wait_until(is_vacuumed)  # or the size would depend on the speed of the machine
         # Without vacuuming, each message would add three times its size.
         assert sizes[-1] - sizes[3] < 8 * per_round * 300, sizes

@@ -16,7 +16,7 @@ from .admin import run
 
 
 def make_due(driver):
-    driver._run("UPDATE {schema}.messages SET due = '2000-01-01' WHERE due IS NOT NULL")
+    driver.run("UPDATE {schema}.messages SET due = '2000-01-01' WHERE due IS NOT NULL")
 
 
 class TestLeasesInPostgreSQL(LeasesContract):
@@ -158,4 +158,4 @@ def test_a_purge_and_a_deletion_continue_beyond_one_batch(driver):
     driver.put([outgoing(queue="other")])
     assert driver.purge("q") == count
     driver.delete("q")
-    assert driver._run("SELECT queue FROM {schema}.messages") == [["other"]]
+    assert driver.run("SELECT queue FROM {schema}.messages") == [["other"]]

@@ -34,6 +34,17 @@ def start_worker(stack, url, **options):
     return received
 
 
+def check_job_calls(client):
+    client.send_many("mail", ["a", "b"], delay=4096, message_id=str)
+    client.send_many("mail.dead", ["c", "d"], message_id=str)
+    assert client.cancel("mail", "b")
+    assert client.retry("mail", "c")
+    assert client.discard("mail", "d")
+    assert [job.state for job in client.jobs("mail")] == ["delayed", "ready"]
+    assert (client.job("mail", "c").body, client.purge("mail")) == ("c", 2)
+    assert not any(client.job_counts("mail").values())
+
+
 @pytest.mark.integration
 def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, stack, tmp_path):
     if server.service:
@@ -55,6 +66,7 @@ def test_everything_works_behind_pgbouncer_in_transaction_mode(server, schema, s
         each.commit()
     assert {received.get(timeout=TIMEOUT) for _ in range(11)} == {"first", *range(10)}
     assert [client.call("jobs", number) for number in range(10)] == list(range(10))
+    check_job_calls(client)
 
 
 @pytest.mark.integration
@@ -106,6 +118,7 @@ def test_a_role_without_ddl_rights_works_with_the_manuals_sql(
             client.send("jobs", "sent", transaction=connection)
         assert received.get(timeout=TIMEOUT) == "sent"
         assert client.call("jobs", "called") == "called"
+        check_job_calls(client)
 
 
 @pytest.fixture
@@ -141,6 +154,34 @@ def test_a_new_client_writes_nothing_during_a_restore(server, url, connect, star
     restore("post-data")
     jobs = connect(create=False).SimpleQueue("jobs")
     assert (jobs.get_nowait().payload, jobs.qsize()) == ("dumped", 0)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("write", ["put", "declare", "transaction"])
+@pytest.mark.parametrize("moment", ["pre-data", "data"])
+def test_an_open_connection_writes_nothing_during_a_restore(
+    driver, open_driver, server, url, address, start_restore, stack, write, moment
+):
+    client = stack.enter_context(JobClient(f"{url}&create=false"))
+    connection, survivor = stack.enter_context(server.connect()), open_driver(create=False)
+    call = {
+        "put": lambda: put(survivor, b"job"),
+        "declare": lambda: survivor.topology.add("key", ""),
+        "transaction": lambda: client.send("jobs", 1, transaction=connection, timeout=0.1),
+    }[write]
+    count = "SELECT count(*) FROM (SELECT FROM {schema}.messages UNION ALL "
+    count += "SELECT FROM {schema}.topology) AS found"
+    put(survivor, b"dumped")
+    client.send("jobs", 0, transaction=connection)
+    dumped, restore = run(address, count), start_restore()
+    for section in "pre-data", "data", "post-data":
+        restore(section)
+        if section == moment:
+            with pytest.raises((DriverError, TimeoutError)):
+                call()
+    assert run(address, count) == dumped
+    client.send("jobs", 2, transaction=connection)
+    assert run(address, count) == [(dumped[0][0] + 1,)]
 
 
 @pytest.mark.integration

@@ -1,0 +1,56 @@
+"""The queues that a sender has declared."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ...queue import Queue
+from ..common import logger
+from ..dialects.declarations import declare_work_queue
+from ..outgoing import Outgoing
+from ..sessions import Session
+
+if TYPE_CHECKING:
+    from ...backends.postgresql.transactions import Target
+
+
+class DeclaredQueues:
+    """A sender's latest declaration of each queue. Other threads may call the blocking methods."""
+
+    def __init__(self) -> None:
+        self.targets: dict[str, tuple[Queue | None, Target]] = {}
+        """The PostgreSQL queues for `transaction=`, each with the definition that it was given."""
+        self._latest: dict[str, tuple[Session, Queue | None]] = {}
+        self._arguments: dict[str, dict[str, object] | None] = {}
+        """The arguments that the broker has accepted, or `None` if the queue may have others."""
+        self._checked: set[str] = set()
+
+    def is_outdated(self, outgoing: Outgoing, session: Session) -> bool:
+        """Return whether a send has a definition that was not declared on this connection."""
+        declared_on, definition = self._latest.get(outgoing.queue, (None, None))
+        is_current = declared_on is session and definition is outgoing.definition
+        return outgoing.definition is not None and not is_current
+
+    async def declare(self, outgoing: Outgoing, session: Session) -> None:
+        """Declare the queue of a send."""
+        queue, definition = outgoing.queue, outgoing.definition
+        self._arguments[queue] = await declare_work_queue(session.pool, queue, definition)
+        self._latest[queue] = session, definition
+
+    def has_unchecked_priority(self, outgoing: Outgoing) -> bool:
+        """Return whether this is the first send with a priority to a queue of known arguments."""
+        if not outgoing.priority or outgoing.queue in self._checked:
+            return False
+        return self._arguments.get(outgoing.queue) is not None
+
+    async def check_priority(self, outgoing: Outgoing, session: Session) -> None:
+        """Log a warning if a send's priority is known to have no effect, once for each queue."""
+        if not self.has_unchecked_priority(outgoing):
+            return
+        self._checked.add(queue := outgoing.queue)
+        if await session.dialect.ignores_priorities(queue, self._arguments[queue] or {}):
+            logger.warning(
+                "priority=%d has no effect, because queue %r is declared without priorities. Pass "
+                "Queue(%r, max_priority=9) to the handler and to `send`, when the queue is created",
+                outgoing.priority, queue, queue,
+            )  # fmt: skip

@@ -1,0 +1,273 @@
+"""A job is the same on every URL, although it takes a different route on each.
+
+A new option of `send` needs a row in `OPTIONS`, and a new field of `JobInfo` one in `FIELDS`.
+"""
+
+import inspect
+import secrets
+import time
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from itertools import product
+from queue import SimpleQueue
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+
+from minibroker_client import Connection, DoNotRetry, JobClient, Queue, Worker, aio
+from minibroker_client.exceptions import NotSupported
+from minibroker_client.tracing import Tracing
+from minibroker_client.workers.outcomes import application_headers
+
+from ...support.installed import require_module
+from ...support.waiting import TIMEOUT, wait_until
+from .flavours import Flavour, fail, publish
+from .urls import BACKEND_URLS, BROKER_URLS, job_url  # noqa: F401 -- a fixture
+
+# -- What a handler receives
+
+RECEIVED = {
+    "queue": "jobs", "body": {"order": 7}, "headers": {}, "content_type": "application/json",
+    "content_encoding": "utf-8", "delivery_mode": 2, "priority": 0,
+}  # fmt: skip
+"""The body and all properties of a job that is sent without options."""
+OPTIONS = {
+    "queue": (Queue("defined", max_priority=3), {"queue": "defined"}),
+    "body": (b"\xff", {
+        "body": b"\xff", "content_type": "application/data", "content_encoding": "binary",
+    }),
+    "delay": (timedelta(0), {}),  # `ROUTES` has the others
+    "timeout": (None, {}),
+    "headers": ({"to": "é", "n": [1, None], "x-retry-count": 9}, {
+        "headers": {"to": "é", "n": [1, None]},
+    }),
+    "serializer": ("msgpack", {
+        "content_type": "application/x-msgpack", "content_encoding": "binary",
+    }),
+    "priority": (2, {"priority": 2}),
+    "message_id": ("chosen", {}),
+    "compression": ("zlib", {"headers": {"compression": "application/x-gzip"}}),
+    "transaction": ("a session", {}),
+}  # fmt: skip
+"""A value for each option, and its effect on `RECEIVED`."""
+DELAY = 0.3
+ROUTES = "plain", "delayed", "retried"
+
+
+@pytest.mark.parametrize("client", [JobClient, aio.JobClient])
+@pytest.mark.parametrize("method", ["send", "send_many"])
+def test_each_option_is_in_the_table(client, method):
+    _self, *names = inspect.signature(getattr(client, method)).parameters
+    assert {"body" if each == "bodies" else each for each in names} == OPTIONS.keys()
+
+
+@pytest.fixture
+def tracer():
+    provider = TracerProvider(shutdown_on_exit=False)
+    Tracing().instrument(tracer_provider=provider)
+    yield provider.get_tracer("test")
+    Tracing().uninstrument()
+
+
+class Handler:
+    """Records each job under its trace ID. A job on the route `retried` fails once."""
+
+    def __init__(self):
+        self.must_fail, self.received = set(), SimpleQueue()
+
+    def __call__(self, queue, message):
+        trace_id = trace.get_current_span().get_span_context().trace_id
+        if trace_id in self.must_fail:
+            self.must_fail.remove(trace_id)
+            fail(trace_id)
+        headers = application_headers(message.headers)
+        for name in ("traceparent", "x-delay"):  # a data directory's timer leaves the second one
+            headers.pop(name, None)
+        seen = {name: value for name, value in message.properties.items() if value is not None}
+        seen |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
+        seen |= {"queue": queue, "body": message.payload, "headers": headers}
+        self.received.put((trace_id, time.time(), seen))
+
+
+@contextmanager
+def committed_session(url):
+    """Yield a session on the URL's database, or on SQLite for any other URL."""
+    sqlalchemy, orm = require_module("sqlalchemy"), require_module("sqlalchemy.orm")
+    database = str(url).partition("?")[0].replace("postgresql", "postgresql+psycopg", 1)
+    engine = sqlalchemy.create_engine(database if "psycopg" in database else "sqlite://")
+    try:
+        with orm.Session(engine) as session, session.begin():
+            yield session
+    finally:
+        engine.dispose()
+
+
+def send(client, method, option, route):
+    """Send one job, and return its ID."""
+    options = {"queue": "jobs", "body": RECEIVED["body"], option: OPTIONS[option][0]}
+    options |= {"delay": DELAY} if route == "delayed" else {}
+    queue, body = options.pop("queue"), options.pop("body")
+    if method == "send_many":
+        body = [body]
+        if chosen := options.get("message_id"):
+            options["message_id"] = lambda _: chosen
+    if option == "transaction":
+        with committed_session(client.url) as options["transaction"]:
+            sent = getattr(client, method)(queue, body, **options)
+    else:
+        sent = getattr(client, method)(queue, body, **options)
+    return sent if method == "send" else sent[0]
+
+
+@pytest.mark.integration
+@pytest.mark.sample(12)
+@pytest.mark.parametrize("url", [*BROKER_URLS, "rabbitmq", *BACKEND_URLS], indirect=True)
+@pytest.mark.parametrize("flavour_name", ["blocking", "asyncio"])
+def test_handler_receives_the_same_job_on_every_url_and_route(url, flavour_name, tracer, request):
+    handler, expected, earliest = Handler(), {}, {}
+    kind = request.node.callspec.params["url"]
+    has_transactions = kind in {"memory", "postgresql"}
+    needs_prefix = kind in BACKEND_URLS and kind != "postgresql"
+    options = {"prefix": f"t{secrets.token_hex(6)}"} if needs_prefix else {}
+    with Flavour(flavour_name) as flavour:
+        worker = flavour.worker(url, concurrency=8, transport_options=options)
+        client = flavour.rpc(url, transport_options=options)
+        for queue, name in ("jobs", "jobs"), (OPTIONS["queue"][0], "defined"):
+            worker.handler(queue, retries=1, backoff=DELAY, pass_message=True)(
+                lambda message, name=name: handler(name, message)
+            )
+        worker.start()
+        for case in product(("send", "send_many"), OPTIONS, ROUTES):
+            _, option, route = case
+            if option == "transaction" and flavour.is_async:
+                continue  # `test_transactions` and `test_commit_hooks` have the asyncio sessions
+            if option == "transaction" and not has_transactions:
+                with pytest.raises(NotSupported, match="requires a postgresql"):
+                    send(client, *case)
+                continue
+            with tracer.start_as_current_span("request") as span:
+                trace_id = span.get_span_context().trace_id
+                earliest[trace_id] = case, time.time() + 0.9 * DELAY * (route != "plain")
+                if route == "retried":
+                    handler.must_fail.add(trace_id)
+                expected[case] = RECEIVED | OPTIONS[option][1] | {"message_id": send(client, *case)}
+        received = {}
+        for trace_id, moment, seen in (handler.received.get(timeout=TIMEOUT) for _ in expected):
+            case, due = earliest[trace_id]
+            received[case] = seen if moment >= due else "too early"
+    assert received == expected
+    assert expected["send_many", "message_id", "plain"]["message_id"] == "chosen"
+
+
+# -- What a client lists
+
+FIELDS = {
+    "state": ["delayed", "ready", "ready", "running", "retrying", "failed"],
+    "message_id": ["delayed", "requeued", "", "running", "retrying", "failed"],
+    "body": [{"n": 1}, b"\xff", "no ID", 4, "retrying", "failed"],
+    "headers": [{"to": "é"}, {}, {}, {}, {"compression": "application/x-gzip"}, {"n": 6}],
+    "due": [48, None, None, None, 2, None],
+    "attempts": [0, 0, 0, 0, 2, 2],
+    "error": [None, None, None, None, "ValueError: cannot process retrying", "DoNotRetry: no file"],
+    "traceback": [None, None, None, None, None, "DoNotRetry: no file"],
+}
+"""The values of each field for the jobs of `listed_jobs`, as `record_of` shortens them."""
+
+
+def record_of(job):
+    record = {name: getattr(job, name) for name in dir(job) if not name.startswith("_")}
+    record["due"] = job.due and round((job.due - datetime.now(UTC)) / timedelta(hours=1))
+    record["traceback"] = job.traceback and job.traceback.strip().rpartition(".")[2]
+    return record
+
+
+@contextmanager
+def listed_jobs(url, client):
+    """Leave a job in each state, one that was requeued, and one from another kind of publisher."""
+    worker, attempts = Worker(url), []
+
+    @worker.handler("jobs", retries=2, backoff=(0, 7200))
+    def handle(body):
+        attempts.append(body)
+        if body == "failed" and attempts.count(body) == 2:
+            raise DoNotRetry("no file")
+        fail(body)
+
+    with worker:
+        client.send("jobs", "failed", message_id="failed", headers={"n": 6})
+        client.send("jobs", "retrying", message_id="retrying", compression="zlib")
+        wait_until(lambda: len(attempts) == 4)
+    client.send("jobs", {"n": 1}, message_id="delayed", delay=48 * 3600, headers={"to": "é"})
+    client.send("jobs", 4, message_id="running")
+    client.send("jobs", b"\xff", message_id="requeued")
+    publish(url, "no ID")
+    with Connection(url) as connection:
+        channel = connection.default_channel
+        _running, requeued = channel.get("jobs"), channel.get("jobs")
+        requeued.requeue()
+        channel.queue_declare("jobs", passive=True)  # waits for the requeue
+        yield
+
+
+@pytest.mark.parametrize("url", [*BROKER_URLS, "postgresql"], indirect=True)
+def test_listed_jobs_have_the_same_fields_on_every_url(url):
+    expected = [dict(zip(FIELDS, each, strict=True)) for each in zip(*FIELDS.values(), strict=True)]
+    with JobClient(url) as client, listed_jobs(url, client):
+        assert [*map(record_of, client.jobs("jobs"))] == expected
+        assert [*map(record_of, client.delayed_jobs("jobs"))] == expected[:1]
+        for each in expected:
+            if each["message_id"]:
+                assert record_of(client.job("jobs", each["message_id"])) == each
+
+
+@pytest.mark.parametrize("field", FIELDS)
+def test_each_field_differs_between_the_listed_jobs(field):
+    """A field that is always false, for example, would hide a URL that does not fill it."""
+    assert len({*map(repr, FIELDS[field])}) > 1
+
+
+# -- Priorities that have no effect
+
+QUORUM = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
+
+
+@pytest.mark.parametrize("url", ["file", "amqp", "postgresql"], indirect=True)
+@pytest.mark.parametrize("delay", [0, 4096])
+@pytest.mark.parametrize(
+    ("existing", "queue", "priority", "warnings"),
+    [
+        (None, "jobs", 5, 1),
+        (None, Queue("jobs"), 5, 1),
+        (None, Queue("jobs", durable=False, auto_delete=True), 5, 1),
+        (None, "jobs", 0, 0),
+        (None, Queue("jobs", max_priority=9), 5, 0),
+        (None, QUORUM, 5, 0),
+        (Queue("jobs", max_priority=9), "jobs", 5, 0),
+        (Queue("jobs", max_priority=9), Queue("jobs", no_declare=True), 5, 0),
+    ],
+)
+def test_priority_for_a_queue_without_priorities_logs_one_warning(
+    url, delay, existing, queue, priority, warnings, caplog
+):
+    with JobClient(url) as other, JobClient(url) as client:
+        if existing is not None:
+            other.send(existing, 0)
+        for each in (0, 0, priority, priority):  # a data directory's later sends take a shortcut
+            client.send(queue, 0, priority=each, delay=delay)
+    assert caplog.text.count("has no effect") == warnings
+
+
+@pytest.mark.parametrize("url", ["memory", "postgresql"], indirect=True)
+def test_priority_without_an_effect_is_also_noticed_in_a_transaction(url, caplog):
+    with JobClient(url) as client, committed_session(url) as session:
+        for priority in (0, 5, 5):
+            client.send("jobs", 0, priority=priority, transaction=session)
+    assert caplog.text.count("has no effect") == 1
+
+
+def test_priority_for_a_queue_that_is_a_quorum_queue_by_default_is_no_mistake(broker, caplog):
+    broker.describe_vhost("/", default_queue_type="quorum")
+    with JobClient(broker.url) as client:
+        client.send("jobs", 0, priority=5)
+    assert "has no effect" not in caplog.text
