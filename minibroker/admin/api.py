@@ -43,6 +43,8 @@ RABBITMQ_MAX_BODY = 512 << 20
 """The highest `max_message_size` that RabbitMQ accepts. Its API does not report the setting."""
 BACKEND_COMMANDS = ("queues", "peek", "publish", "purge", "move", "requeue")
 """The commands that also accept the URL of a backend."""
+JOB_COMMANDS = ("jobs", "delayed", "cancel", "retry", "discard")
+"""The commands that also accept the URL of PostgreSQL."""
 
 
 def chosen_url(url: str | None) -> str:
@@ -52,9 +54,17 @@ def chosen_url(url: str | None) -> str:
 
 def is_backend_url(url: str) -> bool:
     """Return whether a URL is for a backend, such as Redis or SQS."""
+    return _family(url) in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
+
+
+def is_postgresql_url(url: str) -> bool:
+    """Return whether a URL is for PostgreSQL."""
+    return _family(url) == "postgresql"
+
+
+def _family(url: str) -> str | None:
     scheme, found, _ = url.strip().lower().partition("://")
-    family = family_of(scheme_of(scheme).partition("+")[0])
-    return bool(found) and family in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
+    return family_of(scheme_of(scheme).partition("+")[0]) if found else None
 
 
 PORTS = {"http": 15672, "https": 443}
@@ -93,7 +103,7 @@ class Api(HttpApi):
         if is_backend_url(url):
             raise ValueError(
                 "this command requires a broker or a data directory; the commands for a backend "
-                f"are {', '.join(BACKEND_COMMANDS)}"
+                f"are {', '.join(BACKEND_COMMANDS)}, and on PostgreSQL {', '.join(JOB_COMMANDS)}"
             )
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")

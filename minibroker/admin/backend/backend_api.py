@@ -29,6 +29,7 @@ from ...model.exchanges.delayed import DelayedExchange, with_delay_negated
 from ...model.message import Message, build_message
 from ...model.origin import origin_of
 from ..api import Api, RequestRejected, Unreachable
+from .jobs import JOB_ACTIONS
 from .moving import move, requeue
 from .session import NAMESPACE_HINT, Reports, Session
 
@@ -58,7 +59,7 @@ class BackendApi(Api):
             yield session
 
     def request(self, method: str, *names: str, body: Any = None, **_: Any) -> Any:
-        """Handle a request of one of the `BACKEND_COMMANDS`. Raises the errors of `Api.request`."""
+        """Handle the request of a command. Raises the errors of `Api.request`."""
         with self._session() as session:
             if method == "GET":
                 return _list_queues(session)
@@ -216,5 +217,6 @@ ACTIONS: dict[str, Callable[[Session, str, Row], Row]] = {
     "requeue-plan": partial(requeue, dry_run=True),
     "publish": _publish,
     "contents": _purge,
+    **JOB_ACTIONS,
 }
 """The handler for the last segment of each request's path."""

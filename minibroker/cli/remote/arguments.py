@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from ...admin.api import (
     BACKEND_COMMANDS,
+    JOB_COMMANDS,
     SERVER_VHOST_VARIABLE,
     URL_HELP,
     URL_RULE,
@@ -21,6 +22,7 @@ from ...admin.api import (
     Unreachable,
     chosen_url,
     is_backend_url,
+    is_postgresql_url,
 )
 from ...common.safe_text import safe_message
 from ...jobs.requests import STATES
@@ -50,7 +52,6 @@ NOT_ON_BACKENDS = {
     "until": ("--until", "it has no message history"),
     "numbers": ("--number", "its messages have no numbers; use --limit instead"),
     "unacked": ("--unacked", "only their consumer can read leased messages"),
-    "waiting": ("--waiting", "listing and changing jobs requires MiniBroker"),
 }
 """The flag and the reason, by the name of the parsed option."""
 ALL_VHOSTS = {*LISTS, "tail"}
@@ -81,6 +82,8 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     """Add the options shared by all commands that contact a broker."""
     parser.epilog = EPILOG
     backends = ", or a backend, as redis://host/0" if command in BACKEND_COMMANDS else ""
+    if command in JOB_COMMANDS:
+        backends = ", or a PostgreSQL database, as postgresql://host/name"
     parser.add_argument("--url", metavar="URL", help=URL_HELP + backends)
     if backends:
         parser.add_argument(
@@ -142,7 +145,8 @@ def _other_vhosts_of_queue(api: Api, options: Namespace) -> str:
 
 def _api_for(run: Run, options: Namespace) -> Api:
     url = chosen_url(options.url)
-    if options.command in BACKEND_COMMANDS and is_backend_url(url):
+    is_job_command = options.command in JOB_COMMANDS and is_postgresql_url(url)
+    if is_job_command or (options.command in BACKEND_COMMANDS and is_backend_url(url)):
         return _backend_api(url, options)
     if getattr(options, "transport_options", None):
         raise ValueError("--option requires the URL of a backend, such as redis://localhost/0")
@@ -153,7 +157,7 @@ def _backend_api(url: str, options: Namespace) -> Api:
     from ...admin.backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
     from ...admin.backend.session import Reports  # noqa: PLC0415 -- as above
 
-    for flag, reason in _unsupported_flags(options):
+    for flag, reason in _unsupported_flags(url, options):
         raise ValueError(f"{flag} is not supported on a backend: {reason}")
     # Both use standard error, so that standard output is the same as for a broker.
     reports = Reports(
@@ -162,9 +166,11 @@ def _backend_api(url: str, options: Namespace) -> Api:
     return BackendApi(url, string_pairs(options.transport_options), reports)
 
 
-def _unsupported_flags(options: Namespace) -> Iterator[tuple[str, str]]:
+def _unsupported_flags(url: str, options: Namespace) -> Iterator[tuple[str, str]]:
     given = vars(options)
     yield from (each for name, each in NOT_ON_BACKENDS.items() if given.get(name))
+    if given.get("waiting") and not is_postgresql_url(url):
+        yield "--waiting", "listing and changing jobs requires MiniBroker or PostgreSQL"
     if options.vhost not in {None, "/"}:
         yield "--vhost", "the URL and the transport option `prefix` select the queues"
     if options.command == "peek" and options.exchange:

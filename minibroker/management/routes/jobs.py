@@ -9,6 +9,7 @@ from ...jobs.headers import Failures
 from ...jobs.requests import STATES, WAITING, JobRequest, Operation, parse_states
 from ...model.contents import JobResult, Peek
 from ...model.jobs import JobQueue, check_access
+from ...model.vhost import VHost
 from ..message_rows import RowFormat
 from ..permissions import Need, through_channel
 from ..request import ApiRequest, Handler, Resource
@@ -22,11 +23,17 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
     asked = page_range(request, shown)
     listing = JobRequest("list", queue, states=states, count=asked["count"], after=asked["after"])
     page = cast("Peek", _perform(request, listing))
-    result = page_row(page, shown, request.vhost())
-    for row, job in zip(cast("list[Row]", result["messages"]), page.messages, strict=True):
-        row.update(Failures.read(queue, job.state, job.properties.headers)._asdict())
+    result = job_page_row(queue, page, shown, request.vhost())
     with request.vhost().lock:
         return result | {"counts": JobQueue.find(request.vhost(), queue).counts()}
+
+
+def job_page_row(queue: str, page: Peek, shown: RowFormat, vhost: VHost) -> Row:
+    """Return the JSON representation of a page of jobs, with their attempts and errors."""
+    result = page_row(page, shown, vhost)
+    for row, job in zip(cast("list[Row]", result["messages"]), page.messages, strict=True):
+        row.update(Failures.read(queue, job.state, job.properties.headers)._asdict())
+    return result
 
 
 def _change_job(operation: Operation, done: str, request: ApiRequest) -> object:

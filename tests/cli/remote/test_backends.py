@@ -435,6 +435,8 @@ def test_an_unreachable_backend_is_one_line_without_the_password(kind, capsys, u
     ("words", "error"),
     [
         ("status", "the commands for a backend are queues, peek"),
+        ("cancel a b", "and on PostgreSQL jobs, delayed"),
+        ("purge a --waiting", "requires MiniBroker or PostgreSQL"),
         ("copy a b", "the commands for a backend are queues, peek"),
         ("definitions export", "the commands for a backend are queues, peek"),
         ("peek a --after=0", "--after is not supported on a backend"),

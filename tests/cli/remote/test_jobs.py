@@ -1,10 +1,12 @@
 """The commands that list and change a worker's jobs."""
 
+import secrets
+
 import pytest
 
-from minibroker import Properties
-from minibroker_client import JobClient
+from minibroker_client import Connection, JobClient
 
+from ...support.servers.shared import shared_server
 from .conftest import Command
 
 
@@ -28,15 +30,31 @@ def test_delayed_jobs_are_counted_listed_and_cancelled(kind, request, tmp_path, 
     assert [each["payload"] for each in cli.json("delayed", "jobs")["messages"]] == ["later"]
 
 
-def test_jobs_are_listed_by_state_retried_discarded_and_purged(cli, broker):
+@pytest.fixture
+def postgresql_url(third_party_server):
+    return f"{shared_server('postgresql').url}?prefix=t{secrets.token_hex(6)}"
+
+
+@pytest.mark.parametrize("kind", ["server", "postgresql"])
+def test_jobs_are_listed_by_state_retried_discarded_and_purged(kind, request, capsys):
+    if kind == "server":
+        url, cli = request.getfixturevalue("broker"), request.getfixturevalue("cli")
+    else:
+        url = request.getfixturevalue("postgresql_url")
+        cli = Command(url, capsys)
     failure = {"x-original-queue": "jobs", "x-attempts": 3, "x-exception-type": "OSError"}
-    with JobClient(broker) as rpc:
+    with JobClient(url) as rpc:
         ready = rpc.send("jobs", "now")
         rpc.send("jobs", "later", delay=4096)
         rpc.send("jobs.dead", 0, message_id="b")
-    broker.connect().channel().publish(
-        "", "jobs.dead", b"text", Properties(message_id="a", headers=failure)
-    )
+        rpc.send("jobs", "unwanted", delay=8192, message_id="c")
+    with Connection(url) as connection:
+        connection.Producer().publish("text", "jobs.dead", message_id="a", headers=failure)
+    assert cli("delayed", "jobs", "--count", "1")[-1].startswith("more jobs follow")
+    assert cli("delayed", "jobs", "--count", "2")[-1].endswith("unwanted")
+    assert cli("cancel", "jobs", "c") == ["cancelled job c"]
+    cli("jobs", "misspelled", status=1)
+    assert "no queue 'misspelled'" in cli.errors
     counts, _, delayed, waiting, _, failed = cli("jobs", "jobs")
     assert counts == "1 delayed, 1 ready, 0 running, 0 retrying, 2 failed"
     assert (delayed.split()[0], waiting.split()) == ("delayed", ["ready", ready, "0", "now"])
