@@ -104,10 +104,12 @@ class CrashRecords:
         """The jobs whose records a lost connection has left behind, with their fingerprints."""
         self._channel: Channel | None = None
         self._lock = asyncio.Lock()
+        self._is_foreign = False
+        """Whether the queue has turned out to be the application's own."""
 
     async def check(self, job: Job, is_alone: bool) -> Crashed | None:
         """Return the evidence against a redelivered job. If there is none, record its start."""
-        if self._budget <= 0 and not self._suspected:
+        if self._is_foreign or (self._budget <= 0 and not self._suspected):
             return None
         run = Run(_fingerprint(job.message), is_alone=is_alone)
         if self._budget <= 0 and run.fingerprint not in self._suspected:
@@ -187,6 +189,8 @@ class CrashRecords:
         try:
             channel = await self._open(session)
             for _ in range(2):  # another worker's scan may delete the record
+                if self._is_foreign:
+                    break
                 run.wanted = uuid4().hex
                 await self._publish(
                     session, job, headers, message_id=run.wanted, correlation_id=run.fingerprint
@@ -230,20 +234,33 @@ class CrashRecords:
                 await session.dialect.declare_crash_queue(self._name)
 
     async def _scan(self, session: Session, channel: Channel) -> None:
-        """Read the whole queue, and keep the records that belong to this worker's jobs."""
+        """Read the whole queue, and keep the records that belong to this worker's jobs.
+
+        Any other message shows that the application uses this name. The scan then continues only
+        to take the worker's own record out of a short queue.
+        """
         others: list[IncomingMessage] = []
+        foreign: list[IncomingMessage] = []
         size = 1 + sum(bool(each.wanted) for each in self._runs.values())
         try:
-            while size:
+            while size and len(foreign) < MAX_EVIDENCE:
                 batch = await asyncio.gather(*(channel.get(self._name) for _ in range(size)))
-                others += self._assign(session, list(filter(None, batch)))
+                fetched = list(filter(None, batch))
+                foreign += [each for each in fetched if CRASH_COUNT not in each.headers]
+                others += self._assign(session, [it for it in fetched if CRASH_COUNT in it.headers])
                 size = min((batch[-1]._left or 0) + 1, MAX_EVIDENCE) if batch[-1] else 0
                 while len(others) > MAX_EVIDENCE:
                     _ack(others.pop(0))
         finally:
             self._suspected = {each.correlation_id for each in others}
-            for each in others:
+            for each in (*others, *foreign):
                 requeue(each)
+            if foreign:
+                self._is_foreign = True
+                self._queues.warn_once(
+                    f"max_crashes has no effect, because queue {self._name!r} has messages that "
+                    "are not a worker's crash records. Give the application's queue another name"
+                )
 
     def _assign(self, session: Session, records: list[IncomingMessage]) -> list[IncomingMessage]:
         """Give records to their jobs, and return the evidence against other messages."""

@@ -16,7 +16,7 @@ from minibroker_client.workers import crashes
 from minibroker_client.workers.stalls import StallWatch
 
 from ...support.waiting import TIMEOUT, wait_until
-from .flavours import Gate, publish, redeliver
+from .flavours import Gate, publish, redeliver, take_all
 from .simulation import SimulatedLoop
 
 SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
@@ -41,6 +41,23 @@ def test_job_that_keeps_losing_its_channel_is_dead_lettered(broker, serve, gate,
     assert gate.received == [7] * 3
     broker.settle()
     broker.assert_queue("jobs.crashes", ready=0, unacked=0)
+
+
+@pytest.mark.parametrize(("reports", "records_left"), [(1, 0), (3, 0), (9, 1)])
+def test_messages_of_the_application_in_the_crash_queue_are_left_alone(
+    broker, serve, channel, caplog, monkeypatch, reports, records_left
+):
+    monkeypatch.setattr(crashes, "MAX_EVIDENCE", 4)
+    channel.declare_queue("jobs.crashes", durable=True)
+    publish(broker, *range(reports), routing_key="jobs.crashes")
+    redeliver(broker, channel, "a", "b")
+    handled = []
+    serve(handled.append)
+    broker.settle()
+    left = take_all(broker, "jobs.crashes")
+    assert (handled, len(left)) == (["a", "b"], reports + records_left)
+    assert [each.payload for each in left[:reports]] == list(range(reports))
+    assert caplog.text.count("not a worker's crash records") == 1
 
 
 @pytest.mark.integration
