@@ -12,6 +12,7 @@ from minibroker.testing import TestBroker
 from minibroker_client import JobClient, Worker
 
 from ..client.backends.namespaces import KINDS, url_of
+from ..client.workers.test_job_tables import FIELDS, listed_jobs
 from ..support.releases import LATEST, archive_of
 from ..support.servers.process import ServerProcess
 from ..support.servers.shared import shared_server
@@ -102,19 +103,17 @@ LISTING = """
 import sys
 from minibroker_client import RpcClient
 with RpcClient(sys.argv[1]) as client:
-    print(*(job.state for job in client.jobs("jobs")), client.cancel("jobs", "a"))
+    print(*(job.state for job in client.jobs("jobs")), client.cancel("jobs", "delayed"))
 """
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
 def test_released_client_lists_and_cancels_jobs_on_a_current_server(released, scheme):
-    with TestBroker() as broker, JobClient(broker.url) as client:
-        for queue, delay in ("jobs", 0), ("jobs", 4096), ("jobs.dead", 0):
-            client.send(queue, 0, delay=delay, message_id="a")
+    with TestBroker() as broker, JobClient(broker.url) as client, listed_jobs(broker.url, client):
         command = [sys.executable, "-P", "-c", LISTING, broker.url.replace("amqp", scheme)]
         output = subprocess.check_output(command, env=os.environ | released, timeout=TIMEOUT)
-    assert output.split() == b"delayed ready failed True".split()
+    assert output.decode().split() == [*FIELDS["state"], "True"]
 
 
 @pytest.mark.full

@@ -14,8 +14,6 @@ import pytest
 from minibroker import Broker, Properties
 from minibroker.server.amqp import handshake
 from minibroker.storage.segments.segment import is_segment
-from minibroker.wire import job_pages
-from minibroker.wire.native import pack
 from minibroker_client import DoNotRetry, JobClient, Worker, aio
 from minibroker_client.exceptions import AccessRefused, ConnectionLost, NotSupported
 from minibroker_client.workers.sending import job_control
@@ -315,21 +313,6 @@ def test_broker_of_0_5_cannot_retry_a_job_without_an_id(broker, monkeypatch):
         assert working_calls(rpc, NotSupported, "") == list(CALLS)
         with pytest.raises(NotSupported, match="no ID. Upgrade it"):
             rpc.retry("jobs", "")
-
-
-def test_pages_have_only_the_fields_of_0_5_and_may_gain_others(broker, monkeypatch):
-    sent = []
-
-    def pack_with_more(page):
-        sent.append(page)
-        return pack([[[*row, "a later field"] for row in page[0]], page[1], "another one"])
-
-    monkeypatch.setattr(job_pages, "pack", pack_with_more)
-    with JobClient(broker.url) as rpc:
-        rpc.send("jobs", 0, message_id="a")
-        assert states(rpc) == [("a", "ready")]
-    [([row], _following)] = sent
-    assert len(row) == 4
 
 
 @pytest.mark.parametrize(

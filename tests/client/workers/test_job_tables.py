@@ -15,6 +15,8 @@ import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
+from minibroker.wire import job_pages
+from minibroker.wire.native import pack
 from minibroker_client import Connection, DoNotRetry, JobClient, Queue, Worker, aio
 from minibroker_client.exceptions import NotSupported
 from minibroker_client.tracing import Tracing
@@ -46,13 +48,13 @@ OPTIONS = {
         "content_type": "application/x-msgpack", "content_encoding": "binary",
     }),
     "priority": (2, {"priority": 2}),
-    "message_id": ("chosen", {}),
+    "message_id": ("chosen", {"message_id": "chosen"}),
     "compression": ("zlib", {"headers": {"compression": "application/x-gzip"}}),
-    "transaction": ("a session", {}),
+    "transaction": (None, {}),  # as for `delay`
 }  # fmt: skip
 """A value for each option, and its effect on `RECEIVED`."""
 DELAY = 0.3
-ROUTES = "plain", "delayed", "retried"
+ROUTES = "plain", "delayed", "retried", "in a transaction"
 
 
 @pytest.mark.parametrize("client", [JobClient, aio.JobClient])
@@ -112,7 +114,7 @@ def send(client, method, option, route):
         body = [body]
         if chosen := options.get("message_id"):
             options["message_id"] = lambda _: chosen
-    if option == "transaction":
+    if route == "in a transaction":
         with committed_session(client.url) as options["transaction"]:
             sent = getattr(client, method)(queue, body, **options)
     else:
@@ -125,7 +127,7 @@ def send(client, method, option, route):
 @pytest.mark.parametrize("url", [*BROKER_URLS, "rabbitmq", *BACKEND_URLS], indirect=True)
 @pytest.mark.parametrize("flavour_name", ["blocking", "asyncio"])
 def test_handler_receives_the_same_job_on_every_url_and_route(url, flavour_name, tracer, request):
-    handler, expected, earliest = Handler(), {}, {}
+    handler, sent = Handler(), {}
     kind = request.node.callspec.params["url"]
     has_transactions = kind in {"memory", "postgresql"}
     needs_prefix = kind in BACKEND_URLS and kind != "postgresql"
@@ -140,24 +142,34 @@ def test_handler_receives_the_same_job_on_every_url_and_route(url, flavour_name,
         worker.start()
         for case in product(("send", "send_many"), OPTIONS, ROUTES):
             _, option, route = case
-            if option == "transaction" and flavour.is_async:
+            if route == "in a transaction" and flavour.is_async:
                 continue  # `test_transactions` and `test_commit_hooks` have the asyncio sessions
-            if option == "transaction" and not has_transactions:
+            if route == "in a transaction" and not has_transactions:
                 with pytest.raises(NotSupported, match="requires a postgresql"):
                     send(client, *case)
                 continue
             with tracer.start_as_current_span("request") as span:
                 trace_id = span.get_span_context().trace_id
-                earliest[trace_id] = case, time.time() + 0.9 * DELAY * (route != "plain")
+                due = time.time() + 0.9 * DELAY * (route in {"delayed", "retried"})
                 if route == "retried":
                     handler.must_fail.add(trace_id)
-                expected[case] = RECEIVED | OPTIONS[option][1] | {"message_id": send(client, *case)}
-        received = {}
-        for trace_id, moment, seen in (handler.received.get(timeout=TIMEOUT) for _ in expected):
-            case, due = earliest[trace_id]
-            received[case] = seen if moment >= due else "too early"
-    assert received == expected
-    assert expected["send_many", "message_id", "plain"]["message_id"] == "chosen"
+                expected = RECEIVED | {"message_id": send(client, *case)} | OPTIONS[option][1]
+                sent[trace_id] = case, due, expected
+        problems = []
+        while sent:
+            trace_id, moment, seen = handler.received.get(timeout=TIMEOUT)
+            case, due, expected = sent.pop(trace_id)
+            problems += [f"{case}: {each}" for each in differences(seen, expected)]
+            problems += [f"{case}: the job ran too early"] * (moment < due)
+    assert not problems, "\n".join(["", *sorted(problems)])
+
+
+def differences(found, expected):
+    return [
+        f"{name} is {found.get(name, 'missing')!r}, not {expected.get(name, 'missing')!r}"
+        for name in sorted(found.keys() | expected.keys())
+        if found.get(name, "missing") != expected.get(name, "missing")
+    ]
 
 
 # -- What a client lists
@@ -214,11 +226,28 @@ def listed_jobs(url, client):
 def test_listed_jobs_have_the_same_fields_on_every_url(url):
     expected = [dict(zip(FIELDS, each, strict=True)) for each in zip(*FIELDS.values(), strict=True)]
     with JobClient(url) as client, listed_jobs(url, client):
-        assert [*map(record_of, client.jobs("jobs"))] == expected
+        listed = [*map(record_of, client.jobs("jobs"))]
+        assert listed[0].keys() == FIELDS.keys(), "each field needs a row in FIELDS"
+        assert [differences(*each) for each in zip(listed, expected, strict=True)] == [[]] * 6
         assert [*map(record_of, client.delayed_jobs("jobs"))] == expected[:1]
         for each in expected:
             if each["message_id"]:
                 assert record_of(client.job("jobs", each["message_id"])) == each
+
+
+def test_pages_have_only_the_fields_of_0_5_and_may_gain_others(broker, monkeypatch):
+    rows = []
+
+    def pack_with_more(page):
+        jobs, following = page
+        rows.extend(jobs)
+        later = [[*row[:3], *(row[3:] or ["delayed"]), "a later field"] for row in jobs]
+        return pack([later, following, "another one"])
+
+    monkeypatch.setattr(job_pages, "pack", pack_with_more)
+    with JobClient(broker.url) as client, listed_jobs(broker.url, client):
+        assert [job.state for job in client.jobs("jobs")] == FIELDS["state"]
+    assert [len(row) for row in rows] == [3, 4, 4, 4, 4, 4]
 
 
 @pytest.mark.parametrize("field", FIELDS)
