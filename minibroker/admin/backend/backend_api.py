@@ -51,16 +51,18 @@ class BackendApi(Api):
         self._url, self._options, self._reports = url, options, reports
 
     @contextmanager
-    def _session(self) -> Iterator[Session]:
+    def _session(self, **defaults: str) -> Iterator[Session]:
         with (
             _command_errors(self._reports),
-            closing(Session(self._url, self._options, self._reports)) as session,
+            closing(Session(self._url, defaults | dict(self._options), self._reports)) as session,
         ):
             yield session
 
     def request(self, method: str, *names: str, body: Any = None, **_: Any) -> Any:
         """Handle the request of a command. Raises the errors of `Api.request`."""
-        with self._session() as session:
+        # A job command finds nothing in new tables, so a wrong URL or prefix must not create any.
+        defaults = {"create": "false"} if method == "POST" and names[-1] in JOB_ACTIONS else {}
+        with self._session(**defaults) as session:
             if method == "GET":
                 return _list_queues(session)
             name, action = names[2:]

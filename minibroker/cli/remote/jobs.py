@@ -16,7 +16,7 @@ MAX_TEXT_WIDTH = 60
 NOT_FAILED = "queue {queue!r} has no failed job {job!r}"
 CHANGES = {
     "cancel": ("cancelled", "job {job!r} is not waiting for queue {queue!r}, or a consumer has it"),
-    "retry": ("retried", f"{NOT_FAILED}; to repeat a Celery task, resend it in the web UI"),
+    "retry": ("retried", NOT_FAILED),
     "discard": ("discarded", NOT_FAILED),
 }
 """For each command, the field of its response and the error if that is false."""
@@ -62,6 +62,8 @@ def run_change(api: Api, options: Namespace) -> int:
     elif found[done]:
         print(f"{done} job {printable(options.message_id)}")
     else:
+        if options.command == "retry" and not api.is_backend:
+            obstacle += "; to repeat a Celery task, resend it in the web UI"
         raise RequestRejected(obstacle.format(job=options.message_id, queue=options.name))
     return 0 if found[done] else 1
 

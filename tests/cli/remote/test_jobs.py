@@ -63,11 +63,19 @@ def test_jobs_are_listed_by_state_retried_discarded_and_purged(kind, request, ca
     cli("discard", "jobs", "a", status=1)
     assert "no failed job 'a'" in cli.errors
     cli("retry", "jobs", "a", status=1)
-    assert "to repeat a Celery task" in cli.errors
+    assert ("to repeat a Celery task" in cli.errors) == (kind == "server")
     assert cli("purge", "jobs", "--waiting") == ["purged the waiting jobs of queue jobs: 3"]
     assert cli.json("jobs", "jobs", "--state", "ready")["messages"] == []
     assert cli("discard", "jobs", "b") == ["discarded job b"]
     assert cli("jobs", "jobs") == ["0 delayed, 0 ready, 0 running, 0 retrying, 0 failed"]
+
+
+@pytest.mark.parametrize("suffix", ["", "&create=false"])
+def test_job_commands_create_no_tables(postgresql_url, capsys, suffix):
+    cli = Command(postgresql_url + suffix, capsys)
+    for words in (["jobs", "jobs"], ["cancel", "jobs", "a"], ["purge", "jobs", "--waiting"]):
+        cli(*words, status=2)
+        assert "are missing" in cli.errors
 
 
 def test_read_permission_is_required(cli, broker):
