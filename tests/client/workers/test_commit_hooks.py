@@ -133,6 +133,12 @@ def test_django_sends_only_committed_jobs():
     assert output.split() == ["autocommit", "outer", "inner"]
 
 
+def test_session_without_a_default_bind_is_rejected_as_on_postgresql(broker):
+    raises = pytest.raises(require_module("sqlalchemy.exc").UnboundExecutionError)
+    with JobClient(broker) as client, require_module("sqlalchemy.orm").Session() as session, raises:
+        client.send("jobs", 1, transaction=session)
+
+
 def test_connection_without_a_commit_hook_is_rejected(broker, engine):
     raises = pytest.raises(NotSupported, match="do not report their commit")
     with JobClient(broker) as client, engine.begin() as connection, raises:

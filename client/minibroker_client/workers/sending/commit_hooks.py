@@ -31,6 +31,7 @@ def after_commit(transaction: Any, send: Send) -> None:
         )
     session = transaction() if callable(transaction) else transaction  # a scoped session
     session = getattr(session, "sync_session", session)
+    session.get_bind()  # raises for a session with several binds, as it would in production
     events = sys.modules["sqlalchemy.event"]
     if not events.contains(session, "after_commit", _on_commit):
         events.listen(session, "after_commit", _on_commit)
