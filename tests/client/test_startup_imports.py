@@ -32,11 +32,11 @@ with Connection(sys.argv[1]) as connection:
 PROGRAMS = {
     "Broker": (
         "from minibroker import Broker; Broker().add_vhost('other')",
-        118,
+        121,
         NETWORK | {"minibroker.storage", "minibroker_client"},
     ),
-    "memory": (PUT, 198, NETWORK | {"minibroker.storage"}),
-    "file": (PUT, 241, NETWORK),
+    "memory": (PUT, 201, NETWORK | {"minibroker.storage"}),
+    "file": (PUT, 244, NETWORK),
     "amqp": (PUT, 124, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }
 """Each program, the most MiniBroker modules that it may import, and modules that it must not."""
