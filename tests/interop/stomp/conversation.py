@@ -170,9 +170,10 @@ class Player(ExitStack):
         return {self._vhost: "VHOST", **session, **self._generated}
 
     def _expand(self, text: str, name: str) -> str:
-        for value, placeholder in self._placeholders(name).items():
-            text = text.replace(placeholder, value)
-        return text
+        """Replace placeholders in one pass, because a generated name can start with another one."""
+        values = {placeholder: value for value, placeholder in self._placeholders(name).items()}
+        pattern = "|".join(map(re.escape, sorted(values, key=len, reverse=True)))
+        return re.sub(pattern, lambda found: values[found[0]], text)
 
     def _normalize(self, text: str, name: str) -> str:
         for prefix, rest in re.findall(r"(amq\.gen-|stomp-subscription-)([\w-]{22})", text):
