@@ -44,8 +44,6 @@ DURABLE_COMMIT = (
     "WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"
 )
 """An expression that makes its own transaction durable, if the role or server would not."""
-ACK_COMMIT = "set_config('synchronous_commit', 'off', true)"
-"""The expression that marks an ack. Cancelling an ack would make a finished job run again."""
 
 
 def _decode_integer(value: bytes) -> int:
@@ -97,6 +95,7 @@ class Database:
         """The results of the current statement."""
         self._sent = b""
         """The text of the latest statement, or its name if it is prepared."""
+        self._never_cancelled: bytes | None = None
         try:
             self._connection = psycopg.connect(**libpq_parameters(address), autocommit=True)
         except psycopg.ProgrammingError as error:
@@ -124,6 +123,10 @@ class Database:
         Its plan must not depend on statistics, because the server keeps using it as tables grow.
         """
         self._preparable = statement if self.is_direct else ""
+
+    def never_cancel(self, statement: str) -> None:
+        """Let one statement finish on the server, even if the client stops waiting for it."""
+        self._never_cancelled = statement.encode()
 
     def run(self, statement: str, *parameters: Parameter) -> list[Row]:
         """Run and commit a statement with the placeholders `$1`, `$2`, …, and return its rows."""
@@ -203,7 +206,7 @@ class Database:
     def _cancel(self) -> None:
         """Cancel the current statement, which would keep its session even after a disconnect."""
         # Before libpq 17, cancelling has no timeout, and psycopg holds the GIL while it waits.
-        if self._capabilities.has_cancel_safe() and ACK_COMMIT.encode() not in self._sent:
+        if self._capabilities.has_cancel_safe() and self._sent != self._never_cancelled:
             with suppress(self._error):
                 request = self._pgconn.cancel_conn()
                 request.start()

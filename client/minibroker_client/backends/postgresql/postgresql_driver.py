@@ -65,6 +65,8 @@ class PostgresDriver:
                 raise DriverError("PostgreSQL: the server is read-only")
             self.schema.prepare(self.database)
             self.database.allow_preparing(self.schema.sql(statements.PUT))
+            # Cancelling an ack would make a finished job run again.
+            self.database.never_cancel(self.schema.sql(statements.ACK))
         except BaseException:
             self.database.close()
             raise

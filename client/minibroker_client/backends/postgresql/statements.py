@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from ..core.driver import MAX_PREFETCH_BYTES, Leased, Outgoing
 from ..core.fields import PARSE_ERRORS, message_from_fields, message_to_fields
-from .database import ACK_COMMIT, DURABLE_COMMIT, Row, escape
+from .database import DURABLE_COMMIT, Row, escape
 from .topology_table import STATE, VERSION
 
 BATCH_SIZE = 2000
@@ -110,7 +110,7 @@ LEASE_BY_ID = _lease(_ids_within_size_limit(f"{_IS_READY} AND id = ANY($5::bigin
 EXPIRY_TIMES = first_rows("id, expires", _IS_READY, READY_ORDER, "$2")
 ACK = f"""
 DELETE FROM {{schema}}.messages WHERE {IS_HELD}
-RETURNING token, {ACK_COMMIT}"""
+RETURNING token, set_config('synchronous_commit', 'off', true)"""
 """The commit does not wait for the disk or a standby. Losing an ack only causes a redelivery."""
 RENEW = f"""
 UPDATE {{schema}}.messages SET due = clock_timestamp() + $3 * {MILLISECOND}
