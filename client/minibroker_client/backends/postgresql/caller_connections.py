@@ -26,6 +26,10 @@ _SQLALCHEMY = {
     ),
 }  # fmt: skip
 """SQLAlchemy's connection and session classes, by whether they are for asyncio."""
+_DJANGO = (
+    "django.db.backends.base.base.BaseDatabaseWrapper",
+    "django.utils.connection.ConnectionProxy",
+)
 
 
 class CallerConnection(NamedTuple):
@@ -63,6 +67,21 @@ def adapt(transaction: object, is_async: bool) -> CallerConnection:
     raise TypeError(f"transaction is an asyncio {given}: use minibroker_client.aio.JobClient")
 
 
+def is_django(transaction: object) -> bool:
+    """Return whether a `transaction` argument is Django's connection."""
+    return _is_instance(transaction, *_DJANGO)
+
+
+def blocking_session(transaction: Any) -> Any:
+    """Return the SQLAlchemy `Session` behind any kind of session, or `None` for a connection."""
+    (_, session, scoped), (_, async_session, async_scoped) = _SQLALCHEMY[False], _SQLALCHEMY[True]
+    if _is_instance(transaction, scoped, async_scoped):
+        transaction = transaction()
+    if _is_instance(transaction, async_session):
+        transaction = transaction.sync_session
+    return transaction if _is_instance(transaction, session) else None
+
+
 def _find(given: object, is_async: bool) -> CallerConnection | None:
     if _is_instance(given, *_SQLALCHEMY[is_async]):
         run = _run_sqlalchemy_async if is_async else _run_sqlalchemy
@@ -74,11 +93,7 @@ def _find(given: object, is_async: bool) -> CallerConnection | None:
         )
     if _is_instance(given, "psycopg.Connection"):
         return CallerConnection("%({})s", partial(_run_psycopg, given))
-    django = (
-        "django.db.backends.base.base.BaseDatabaseWrapper",
-        "django.utils.connection.ConnectionProxy",
-    )
-    if _is_instance(given, "psycopg2.extensions.connection", *django):
+    if _is_instance(given, "psycopg2.extensions.connection", *_DJANGO):
         return CallerConnection("%({})s", partial(_run_cursor, given))
     return None
 

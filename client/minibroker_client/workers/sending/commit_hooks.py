@@ -19,18 +19,18 @@ _pending: WeakKeyDictionary[Any, list[Send]] = WeakKeyDictionary()
 
 def after_commit(transaction: Any, send: Send) -> None:
     """Call `send` when the transaction of a connection or session that `adapt` accepts commits."""
-    if hasattr(transaction, "on_commit"):  # Django
+    from ...backends.postgresql import caller_connections  # noqa: PLC0415 -- loads the model
+
+    if caller_connections.is_django(transaction):
         transaction.on_commit(send)
         return
-    if not hasattr(transaction, "get_bind"):
+    if (session := caller_connections.blocking_session(transaction)) is None:
         # psycopg has no hooks, and the event of a SQLAlchemy connection precedes its commit.
         raise NotSupported(
             "on memory:// or a test broker, transaction must be Django's connection or a "
             "SQLAlchemy session, because other connections do not report their commit. Test this "
             "code with a postgresql:// URL"
         )
-    session = transaction() if callable(transaction) else transaction  # a scoped session
-    session = getattr(session, "sync_session", session)
     session.get_bind()  # raises for a session with several binds, as it would in production
     events = sys.modules["sqlalchemy.event"]
     if not events.contains(session, "after_commit", _on_commit):
