@@ -57,6 +57,7 @@ class BlockingJobControl:
         Raises:
             NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
+            ValueError: The ID is empty.
         """
         return self._run(lambda client: client.job(queue, message_id, timeout=timeout))
 
@@ -95,7 +96,7 @@ class BlockingJobControl:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, until repeated searches have indexed them.
+        this returns. The search reads all waiting jobs. MiniBroker indexes them if it is repeated.
 
         Args:
             queue: The queue that the job was sent to.

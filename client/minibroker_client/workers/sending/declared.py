@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class DeclaredQueues:
-    """A sender's latest declaration of each queue. Other threads may call the blocking methods."""
+    """A sender's latest declaration of each queue. Only its coroutines need the event loop."""
 
     def __init__(self) -> None:
         self.targets: dict[str, tuple[Queue | None, Target]] = {}

@@ -73,6 +73,7 @@ class JobControl:
         Raises:
             NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
+            ValueError: The ID is empty.
         """
         pages = JobPages(JobInfo, queue, None, timeout, _checked_id(message_id))
         while pages.has_more:  # a server of 0.5.0 ignores the ID, and lists all jobs
@@ -133,7 +134,7 @@ class JobControl:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs, until repeated searches have indexed them.
+        this returns. The search reads all waiting jobs. MiniBroker indexes them if it is repeated.
 
         Args:
             queue: The queue that the job was sent to.
