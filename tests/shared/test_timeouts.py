@@ -154,7 +154,8 @@ def test_get_times_out_and_loses_no_message(server, url, stall, kind):
 def test_get_times_out_at_each_step_of_waiting(server, monkeypatch, kind, step):
     def stop_first(*args, **options):
         monkeypatch.undo()
-        fill(server, name)
+        with deadlines.ReplyDeadline(None):  # the timeout of `get` is not for this connection
+            fill(server, name)
         stop(server)
         return getattr(queue.channel._transport, step)(*args, **options)
 
