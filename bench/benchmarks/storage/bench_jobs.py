@@ -54,7 +54,8 @@ class Application(Contender):
         self.cpu_seconds.append((sum(map(time.clock_gettime, self._clocks)) - start) / self.units)
 
 
-def _start_broker_process(directory: Path, stack: ExitStack) -> int:
+def start_broker_process(directory: Path, stack: ExitStack) -> int:
+    """Start the broker process of a shared directory, and return its ID. `stack` stops it."""
     stack.callback(lambda: shared.take_over(directory).release())
     connection = stack.enter_context(shared.connect(directory))
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
@@ -79,7 +80,7 @@ def bench_jobs(
         def start(*arguments: object) -> ChildProcess:
             return stack.enter_context(closing(ChildProcess(jobs_child, *arguments)))
 
-        broker = [_start_broker_process(data, stack)] if is_shared else []
+        broker = [start_broker_process(data, stack)] if is_shared else []
         jobs = sized(BULK_JOBS if is_bulk else JOBS)
         ours = Application("minibroker", start("MiniBroker", workload, url), jobs, *broker)
         their_workload = "send" if is_bulk else workload
