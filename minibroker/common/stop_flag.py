@@ -44,9 +44,15 @@ class StopFlag:
     def set(self) -> None:
         """Set the flag, and wake the waiting thread."""
         self._is_set = True
+        if self._writer is None:  # spares the lock, which code interrupted by a signal may hold
+            return
         with self._lock, suppress(OSError):
             if self._writer is not None:
                 self._writer.send(b"\0")
+
+    def clear(self) -> None:
+        """Reset the flag. Only the waiting thread may do so."""
+        self._is_set = False
 
     def wait(self, timeout: float = inf) -> bool:
         """Wait at most `timeout` seconds for the flag, and return whether it is set."""

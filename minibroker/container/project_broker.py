@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ from ..admin.projects import Project
 from ..node.config import ServeConfig
 from ..node.listeners import ready_lines
 from ..node.option_table import OptionError
+from ..shared.file_events import wait_for_file
 from ..storage.segments.segment import is_segment
 from .description import Container
 from .project_control import LOG, STOP_REQUEST, make_private, summary
@@ -23,8 +23,10 @@ from .rabbitmq_tools.client import NodeClient
 from .rabbitmq_tools.errors import Failure
 from .server_process import ServerProcess
 from .setup.run_broker import default_login
-from .setup.serving import POLL_INTERVAL, Supervisor
+from .setup.serving import Supervisor
 
+STOP_CHECK_INTERVAL = 0.25
+"""Seconds between checks for the file of `minibroker down`, if the system cannot report it."""
 logger = logging.getLogger("minibroker.serve")
 
 
@@ -77,8 +79,7 @@ class ProjectBroker(Supervisor):
         return any(is_segment(each.name) for each in self._data.glob("*"))
 
     def _wait_for_stop_request(self) -> None:
-        while not (self._project.folder / STOP_REQUEST).exists():
-            time.sleep(POLL_INTERVAL)
+        wait_for_file(self._project.folder / STOP_REQUEST, STOP_CHECK_INTERVAL)
         if not self._signals:  # a second signal would kill the broker
             signal.raise_signal(signal.SIGTERM)
 

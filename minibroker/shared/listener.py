@@ -24,7 +24,7 @@ from ..server.settings import ServerSettings
 from . import handshake
 from .address import PublishedAddress
 from .backup import send_snapshot
-from .deletions import DeletionWatch
+from .file_events import DeletionWatch
 from .files import create_file, remove_file
 
 MAX_HANDSHAKES = 256
@@ -75,12 +75,17 @@ class DirectoryListener:
         broker: CoreBroker | None,
         new_http_api: Callable[[], HttpApi],
         on_stop: Callable[[], None] | None = None,
+        preload: Callable[[], None] | None = None,
     ) -> None:
-        """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop."""
+        """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop.
+
+        `preload` runs before a client from another installation is served, because a deploy may
+        then delete the broker's own.
+        """
         self._directory = directory
         self._broker = broker
         self._new_http_api = new_http_api
-        self._on_stop = on_stop
+        self._on_stop, self._preload = on_stop, preload
         self._http_api: HttpApi | None = None
         self._handshakes: dict[asyncio.Task[None], None] = {}
         """The tasks of the clients that have not proved their access yet, oldest first."""
@@ -127,8 +132,8 @@ class DirectoryListener:
             self._watch = self._watch or DeletionWatch(self._directory, self._server.loop)
         except OSError:
             return False
-        if not self.address.is_complete:  # restoring a file requires a pause between two checks
-            return False
+        if self._broker is not None and not self.address.is_complete:
+            return False  # restoring a data directory's file requires a pause between two checks
         self._watch.notify(partial(self._check_files, may_sleep=False))
         return True
 
@@ -266,6 +271,8 @@ class DirectoryListener:
         ensure_spare_descriptors(sock.fileno())
         if self._broker is not None:
             self._broker._require_options(DirectoryOptions.from_mapping(request))
+        if self._preload and request.get("installation") not in (None, handshake.INSTALLATION):
+            await asyncio.to_thread(self._preload)
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()
         return str(service)

@@ -87,6 +87,24 @@ def log_in(url, login):
 
 
 @pytest.mark.integration
+@pytest.mark.skipif(sys.platform != "linux", reason="requires /proc and inotify")
+def test_the_supervisor_sleeps_while_its_broker_works(sh):
+    def waits():
+        lines = "".join(each.read_text() for each in threads.glob("*/status")).splitlines()
+        return sum(int(each.split()[1]) for each in lines if each.startswith("voluntary_ctxt"))
+
+    def stays_asleep():
+        before = waits()
+        subprocess.run([sys.executable, "-m", "minibroker", "status"], check=True)
+        return waits() == before
+
+    sh.up()
+    threads = Path(f"/proc/{find_project().run['pid']}/task")
+    wait_until(stays_asleep)
+    assert "has stopped" in sh("down")
+
+
+@pytest.mark.integration
 def test_a_project_keeps_its_messages_until_down_v(sh, monkeypatch):
     (file := sh.project / "compose.yaml").write_text(COMPOSE)
     lines = sh.up()

@@ -4,13 +4,15 @@ import errno
 import os
 import shutil
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
+from types import SimpleNamespace
 
 import pytest
 
 from minibroker import Broker, shared
-from minibroker.shared import listener
+from minibroker.shared import file_events, listener
 from minibroker.shared.address import PublishedAddress
-from minibroker.shared.deletions import DeletionWatch
+from minibroker.shared.file_events import DeletionWatch
 from minibroker.shared.files import PORT_FILE, is_served, read_port, remove_endpoints
 from minibroker.storage.segments.lock import DirectoryLock
 
@@ -108,3 +110,14 @@ def test_idle_listener_is_notified_of_a_deletion_instead_of_polling(directory, m
         (directory / "shared.lock").unlink()
         wait_until(lambda: len(sleeps) > 1)
         assert (len(sleeps), shared_files(directory)) == (2, before)
+
+
+@pytest.mark.parametrize("platform", [sys.platform, "without inotify"])
+def test_wait_for_a_file_ends_when_that_file_appears(tmp_path, monkeypatch, platform):
+    monkeypatch.setattr(file_events, "sys", SimpleNamespace(platform=platform))
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(file_events.wait_for_file, tmp_path / "stop", 0.001)
+        (tmp_path / "other").touch()
+        assert not wait([waiting], 0.01).done
+        (tmp_path / "stop").touch()
+        waiting.result(TIMEOUT)

@@ -11,11 +11,12 @@ import os
 import signal
 import sys
 import threading
-import time
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from math import inf
 from typing import Any
 
+from ...common.stop_flag import StopFlag
 from ...node import logging_setup
 from ...node.config import ServeConfig
 from ...node.listeners import ready_lines
@@ -29,7 +30,7 @@ from .run_broker import RunBroker
 from .sequence import Setup, own_config_file
 
 POLL_INTERVAL = 0.1
-"""Seconds between checks of the broker's process and ready file."""
+"""Seconds between checks of a broker that a script has detached, or of a ready file to pass on."""
 logger = logging.getLogger("minibroker.serve")
 
 
@@ -68,6 +69,8 @@ class Supervisor:
         """The broker's ready file when it was last read."""
         self._signals = 0
         self._is_interruptible = self._must_reload = False
+        self._changed = StopFlag()
+        """Set when the child process has exited, or a reload is requested."""
         self._log_position = 0
 
     def run(self) -> int:
@@ -75,7 +78,7 @@ class Supervisor:
         for number in STOP_SIGNALS:
             signal.signal(number, self._on_stop_signal)
         if SIGHUP is not None:
-            signal.signal(SIGHUP, lambda *_: setattr(self, "_must_reload", True))
+            signal.signal(SIGHUP, self._on_reload_signal)
         if self._parent is not None:
             loop = asyncio.new_event_loop()
             self._parent.watch(loop, self._on_parent_exit)
@@ -104,6 +107,14 @@ class Supervisor:
         if self._signals > 1 and self._server is not None and self._server.is_started:
             self._server.process.kill()
 
+    def _on_reload_signal(self, *_: object) -> None:
+        self._must_reload = True
+        self._changed.set()
+
+    def _wait_for_exit(self, server: ServerProcess) -> None:
+        server.process.wait()
+        self._changed.set()
+
     def _on_parent_exit(self) -> None:
         if self._parent is not None and not self._signals:
             logger.info("process %s has exited: stopping", self._parent.pid)
@@ -123,10 +134,13 @@ class Supervisor:
         self._announce(server, broker.config, ready)
         # A script may have replaced the child process with another broker.
         replacement = None if server.status() is None else Parent(ready["pid"])
+        interval = inf if replacement is None and self._ready_file is None else POLL_INTERVAL
+        threading.Thread(target=self._wait_for_exit, args=[server], daemon=True).start()
         while server.status() is None if replacement is None else replacement.alive():
             if self._must_reload:
                 self._reload(setup, ready["pid"])
-            time.sleep(POLL_INTERVAL)
+            self._changed.wait(interval)
+            self._changed.clear()
             with suppress(OptionError):  # the disk may be full; the next check retries
                 self._follow(server)
         if replacement is None and (status := server.status() or 0) >= 0:
