@@ -301,6 +301,7 @@ class Broker(CoreBroker):
     def _new_listener(self, on_stop: Callable[[], None] | None = None) -> DirectoryListener:
         """Create the listener for the clients of the data directory."""
         from ..shared.listener import DirectoryListener  # noqa: PLC0415 -- loads asyncio
+        from .preloading import preload_broker  # noqa: PLC0415 -- only for a shared directory
 
         def new_http_api() -> HttpApi:
             from ..management.directory_api import DirectoryApi  # noqa: PLC0415 -- rarely needed
@@ -308,7 +309,7 @@ class Broker(CoreBroker):
             return DirectoryApi(self)
 
         assert self.directory is not None
-        return DirectoryListener(Path(self.directory), self, new_http_api, on_stop)
+        return DirectoryListener(Path(self.directory), self, new_http_api, on_stop, preload_broker)
 
     def _open_storage(
         self,

@@ -19,6 +19,7 @@ from ..shared.files import LOG_FILE, ServingLock, create_file
 from ..shared.isolation import remaining_limits
 from ..storage.segments.ownership import no_follow_flag
 from .broker import Broker
+from .preloading import preload_broker
 
 CHECK_INTERVAL = 1.0
 """The broker exits after this many seconds without any client."""
@@ -78,6 +79,7 @@ class OnDemandBroker:
                 await asyncio.sleep(CHECK_INTERVAL)
                 if server.connections:
                     self._accepted = -1
+                    await asyncio.to_thread(preload_broker)  # a short script's broker is spared
                     await server.empty.wait()
         finally:
             self._stopping.set()

@@ -60,6 +60,7 @@ LATER_OPTIONS = {
     "minibroker serve": [
         {"--web-mqtt-port", "--web-mqtt-path"}, {"--drop-oldest"},
         {"--init", "--copy", "--service", *_SHARED_LATER_OPTIONS}, _STOMP_OPTIONS, {"--web-ui"},
+        {"--preload"},
     ],
     "minibroker run": [
         {"--web-mqtt-port", "--web-mqtt-path", "--service"},

@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-d", "--detach", action="store_true", help="run in the background; return when it is ready"
     )
     setup_options.add_arguments(parser)
-    serve.add_options(parser, without=["ctl-dir", "web-ui"])
+    serve.add_options(parser, without=["ctl-dir", "preload", "web-ui"])
     parser.set_defaults(run=_run)
 
 
@@ -72,7 +72,7 @@ def _serve(project: Project, given: Mapping[str, Any], files: list[Path], words:
     if not files and project.directory != project.started_in:
         _notice(f"using the project {project}")
     start, named_data = time.time(), own_settings(given).data
-    given = {**given, "web_ui": "yes"}
+    given = {**given, "preload": "yes", "web_ui": "yes"}
     if named_data is None:
         given["data"] = project.own_data.get(project.variant)
     options, container = _resolve(given, files)

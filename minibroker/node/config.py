@@ -104,6 +104,7 @@ class ServeConfig:
     loop: str
     log_level: str
     log_format: str
+    preload: bool
     ready_file: str | None
     parent_pid: int | None
     ctl_dir: str | None

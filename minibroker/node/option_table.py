@@ -353,6 +353,8 @@ OPTIONS = (
            "log: debug, info, warning or error", "info"),
     Option("log-format", _one_of("text", "json"), "FORMAT", "log format: text, or json for one "
            "object per line", "text"),
+    Option("preload", _boolean, "YES", "load all code at the start, so that the broker keeps "
+           "working after its installation is deleted or upgraded", default=False, flag=True),
     Option("ready-file", _path, "FILE", "write the server's addresses to this JSON file while it "
            "accepts connections"),
     Option("parent-pid", _pid, "PID", "shut down, as on SIGTERM, when the process with this "

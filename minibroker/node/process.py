@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TextIO, TypeAlias
 
 from ..broker.broker import Broker
+from ..broker.preloading import preload_server
 from ..common.descriptors import raise_open_file_limit
 from ..errors import LogCorrupt, LogError, LogLocked
 from ..history.message_history import DEFAULT_LIMIT
@@ -184,6 +185,8 @@ class BrokerProcess:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
             signal.signal(SIGHUP, self._defer_reload)
+        if self.config.preload:
+            preload_server()
         return self._run_in(loop, manage)
 
     def _run_in(self, loop: asyncio.AbstractEventLoop, manage: Manage) -> int:

@@ -88,7 +88,7 @@ def connect_with(
     start = monotonic()
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
-    request = {"service": service, **options.to_dict()}
+    request = {"service": service, "installation": handshake.INSTALLATION, **options.to_dict()}
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())

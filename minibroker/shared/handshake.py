@@ -3,7 +3,8 @@
 Each message is one line of JSON:
 
 1. The server sends a random `challenge`.
-2. The client creates the proof file for that challenge in the directory, and sends its request.
+2. The client creates the proof file for that challenge in the directory, and sends its request:
+   a `service`, any `DirectoryOptions`, and the path of its `installation`.
 3. The server deletes the proof file, and replies with an error or with `applied`: the names of
    the `DirectoryOptions` that it supports. It ignores the request's other fields.
 
@@ -26,6 +27,8 @@ from ..common.directory_options import DIRECTORY_OPTIONS
 from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown, describe_corruption
 from .files import PROOF_PREFIX, create_file
 
+INSTALLATION = str(Path(__file__).parents[2])
+"""The directory that contains this copy of MiniBroker."""
 MAX_LINE = 16 << 10
 NO_ACCESS = "connecting to a shared data directory requires write access"
 _ERRORS: dict[str, type[Exception]] = {

@@ -59,7 +59,7 @@ class Launch:
         # The package may have been found by an import hook, which the process does not load.
         job = {
             "directory": str(directory), "options": options.to_dict(),
-            "root": str(Path(__file__).parents[2]), "path": library_path(),
+            "root": handshake.INSTALLATION, "path": library_path(),
         }  # fmt: skip
         try:
             self._process = _start([*_command(), BROKER_ARGUMENT, str(directory)])

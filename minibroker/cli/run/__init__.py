@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     setup_options.add_arguments(parser)
     _add_application_arguments(parser)
-    serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir"))
+    serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir", "preload"))
     parser.add_argument(
         "words", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments"
     )

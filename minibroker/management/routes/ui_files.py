@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from functools import cache
 from html import escape
 from importlib.resources import files
 
@@ -52,11 +53,17 @@ def ui_routes(allows_auto_login: Callable[[], bool], is_test_broker: bool = Fals
         Route("/cli/index.html", _cli_index),
         Route("/cli/rabbitmqadmin", _rabbitmqadmin),
     ]
-    for each in files("minibroker.management").joinpath("web_ui").iterdir():
-        if "." in each.name:
-            path = "/" if each.name == "index.html" else f"/page/{each.name}"
-            routes.append(_file(path, each.read_bytes(), TYPES[each.name.rpartition(".")[2]]))
+    for name, content in read_ui_files().items():
+        path = "/" if name == "index.html" else f"/page/{name}"
+        routes.append(_file(path, content, TYPES[name.rpartition(".")[2]]))
     return routes
+
+
+@cache
+def read_ui_files() -> dict[str, bytes]:
+    """Return the files of the web UI by name."""
+    folder = files("minibroker.management").joinpath("web_ui")
+    return {each.name: each.read_bytes() for each in folder.iterdir() if "." in each.name}
 
 
 def _cli_index(request: Request) -> Response:
