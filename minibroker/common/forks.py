@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import MethodType
 from weakref import WeakKeyDictionary
 
@@ -54,6 +54,21 @@ def reset_lock_after_fork(lock: threading.RLock) -> None:
     """
     if not lock._is_owned():  # type: ignore[attr-defined]  # as in threading.Condition
         lock._at_fork_reinit()  # type: ignore[attr-defined]  # as in threading.Condition
+
+
+def release_in_child(descriptors: Iterable[int]) -> None:
+    """In a forked child, release the sockets that belong to the parent's event loop.
+
+    While the child holds them, a port stays in use and peers do not see their connections
+    close. Closing them through the loop's objects would also remove them from the `epoll` instance
+    shared with the parent. Each descriptor is therefore redirected to the null device, which keeps
+    its number reserved.
+    """
+    devnull = os.open(os.devnull, os.O_RDWR)
+    for number in descriptors:
+        if number >= 0:
+            os.dup2(devnull, number, inheritable=False)
+    os.close(devnull)
 
 
 if hasattr(os, "register_at_fork"):  # Not available on systems without fork.

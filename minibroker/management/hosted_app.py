@@ -17,12 +17,12 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
 
 from ..common.extras import install_command
-from ..common.forks import on_fork
+from ..common.forks import on_fork, release_in_child
 from ..common.real_time import new_event_loop
 from ..core.broker import CoreBroker
 from ..core.listeners import Listener
 from ..server.settings import ServerSettings
-from ..server.sockets import listen_on_host, release_in_child, url_of
+from ..server.sockets import listen_on_host, url_of
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

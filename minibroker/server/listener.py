@@ -18,7 +18,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
-from ..common.forks import on_fork
+from ..common.forks import on_fork, release_in_child
 from ..common.unix_sockets import AF_UNIX
 from ..core.broker import CoreBroker
 from ..core.listeners import Listener
@@ -43,7 +43,6 @@ from .sockets import (
     listen_at,
     listen_on_host,
     listen_on_unix_socket,
-    release_in_child,
     url_of,
 )
 

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import errno
 import ipaddress
-import os
 import select
 import socket
 import sys
-from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -159,21 +157,6 @@ def _remove_stale(path: str) -> None:
         except ConnectionRefusedError:
             with suppress(FileNotFoundError):
                 Path(path).unlink()
-
-
-def release_in_child(descriptors: Iterable[int]) -> None:
-    """In a forked child, release the sockets that belong to the parent's event loop.
-
-    While the child holds them, the port stays in use and clients do not see their connections
-    close. Closing them through the loop's objects would also remove them from the `epoll` instance
-    shared with the parent. Each descriptor is therefore redirected to the null device, which keeps
-    its number reserved.
-    """
-    devnull = os.open(os.devnull, os.O_RDWR)
-    for number in descriptors:
-        if number >= 0:
-            os.dup2(devnull, number, inheritable=False)
-    os.close(devnull)
 
 
 def url_of(sock: socket.socket, tls: bool, protocol: str = "amqp") -> str:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
+from minibroker.common.forks import on_fork, release_in_child
 from minibroker.common.unix_sockets import require_unix_sockets
 
 from ... import exceptions
@@ -133,6 +134,8 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     def __init__(self, address: Address, protocol_type: type[ProtocolConnection]) -> None:
         self.transport: asyncio.Transport | None = None
         """The socket's asyncio transport, or `None` until the socket is connected."""
+        self.went_silent = False
+        """Whether the connection was aborted because the broker had stopped responding."""
         self.guard: AbstractContextManager[None] = nullcontext()
         self._loop = asyncio.get_running_loop()
         self._url = masked_url(address)
@@ -423,6 +426,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         if sys.platform == "win32":  # pragma: no cover -- elsewhere, asyncio sets this option
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._fd = sock.fileno()
+        on_fork(self._forked)
         self._reading.transport = self.transport
         self.wait_until_sent()
 
@@ -479,12 +483,10 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         interval = self.protocol.heartbeat
         if not interval or self.protocol.closed:
             return
-        assert self.transport is not None
         now, limit = self._loop.time(), interval * MAX_MISSED_HEARTBEATS
         silent = now - max(self._last_received, self._reading.resumed_at) >= limit
         if silent and self._reading.is_reading:
-            self.transport.abort()
-            self._end_as_lost(f"no data received for {limit:g} seconds, heartbeats were missed")
+            self.abort_as_silent(f"no data received for {limit:g} seconds, heartbeats were missed")
             return
         if now - self._last_sent >= interval / 2:
             self.protocol.send_heartbeat()
@@ -508,6 +510,18 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
             self._loop.call_soon_threadsafe(self._refresh_token)
 
     # -- Closing
+
+    def abort_as_silent(self, reason: str) -> None:
+        """End the connection to a broker that has stopped responding."""
+        assert self.transport is not None
+        self.went_silent = True
+        self.transport.abort()
+        self._end_as_lost(reason)
+
+    def _forked(self, parent: int) -> None:
+        """Release the socket in a forked child, which would otherwise keep the connection open."""
+        if not self._socket_closed.done():  # otherwise its descriptor may have been reused
+            release_in_child([self._fd])
 
     def _end_as_lost(self, reason: str) -> None:
         self._end(exceptions.ConnectionLost(f"the connection to {self._url} was lost: {reason}"))
