@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property
 from typing import Any, TypeAlias
 
-from ..aio.async_connection import Connection, PendingConnection
+from ..aio.async_connection import Connection
 from ..aio.connecting import prepare_connection
 from ..aio.shells.sockets import SocketShell
 from ..exceptions import LeaseLost
@@ -26,6 +25,7 @@ from ..transport.base import EmbeddedBroker
 from .channel_pool import ChannelPool
 from .common import logger
 from .dialects import dialect_for
+from .failover import Failover, close_connection, drop_if_silent
 from .stalls import StallWatch
 
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
@@ -131,6 +131,7 @@ class Sessions:
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
         self.first_url = self._connect._urls[0]
         self.schemes = [url.transport for url in self._connect._urls]
+        self._failover = Failover(self._connect)
         self._last_outage = 0.0
         self._current: Session | None = None
         self._lock = asyncio.Lock()
@@ -141,6 +142,14 @@ class Sessions:
         """The reason why the broker is blocking the current session's publishes, if it is."""
         current = self._current
         return current.blocked if current and current.connection.connected else None
+
+    @property
+    def is_locked_by_caller(self) -> bool:
+        """Whether the session cannot close before the calling thread has returned.
+
+        That is so in a signal handler that has interrupted a call to the same in-process broker.
+        """
+        return self._current is not None and self._current.connection._shell.is_locked_by_caller
 
     def on_timeout(self, seconds: float) -> None:
         """Check in the background whether the server has gone silent, if there is another URL."""
@@ -209,9 +218,9 @@ class Sessions:
         lost = self._current
         if lost and lost.was_outage:
             self._last_outage = time.time()
-        await self.close()
+        await self._close_current()
         try:
-            return Session(await connect_within(self._connect, seconds), self._last_outage)
+            return Session(await self._failover.connect(seconds), self._last_outage)
         except TRANSPORT_ERRORS:
             if lost:
                 self._last_outage = time.time()
@@ -220,63 +229,14 @@ class Sessions:
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""
         try:
+            await self._close_current()
+        finally:
+            await self._failover.close()
+
+    async def _close_current(self) -> None:
+        try:
             if self._current is not None:
                 await self._current.close()
         finally:
             if self._probe is not None:
                 self._probe.cancel()
-
-
-async def connect_within(pending: PendingConnection, seconds: float | None) -> Connection:
-    """Try the URLs in order, and also start at the next one when one has used its share of time.
-
-    The earlier attempt continues, because its server may only be slow.
-    """
-    count, limit = len(pending._urls), pending._urls[0].connect_timeout
-    if count == 1 or seconds is None or (limit and limit <= seconds / count):
-        return await pending
-    attempts: list[asyncio.Task[Connection]] = []
-    winner = None
-    try:
-        while not (done := [each for each in attempts if each.done()]):
-            connection = pending._make()
-            connection._urls.rotate(-len(attempts))
-            attempts.append(asyncio.create_task(connection._open()))
-            share = seconds / count if len(attempts) < count else None
-            await asyncio.wait(attempts, timeout=share, return_when=asyncio.FIRST_COMPLETED)
-        winner = done[0].result()
-        return winner
-    finally:
-        for each in attempts:
-            is_open = not (each.cancel() or each.cancelled() or each.exception())
-            if is_open and each.result() is not winner:
-                await close_connection(each.result())
-
-
-async def close_connection(connection: Connection) -> None:
-    """Close a connection. If this is cancelled, stop waiting for the broker."""
-    try:
-        with suppress(*TRANSPORT_ERRORS):
-            await connection.close()
-    except asyncio.CancelledError:
-        _abort(connection)
-        raise
-
-
-async def drop_if_silent(connection: Connection, seconds: float) -> None:
-    """Abort a connection whose server does not answer a request, long before heartbeats would."""
-    with suppress(*TRANSPORT_ERRORS):
-        try:
-            async with asyncio.timeout(seconds):
-                channel = await connection.channel(confirm=False)
-        except TimeoutError:
-            if connection._shell.blocked is None:
-                _abort(connection)
-        else:
-            await channel.close()
-
-
-def _abort(connection: Connection) -> None:
-    shell = connection._shell
-    if isinstance(shell, SocketShell) and shell.transport is not None:
-        shell.transport.abort()

@@ -1,6 +1,7 @@
 """An RPC client leaves a silent server for the next URL, but not a slow one."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -11,6 +12,7 @@ from minibroker_client.workers import sessions
 
 from ...support.proxy import Proxy
 from ...support.waiting import TIMEOUT
+from .flavours import take_all
 from .simulation import SimulatedLoop
 
 
@@ -68,3 +70,27 @@ def test_client_keeps_a_server_that_answers_after_a_timeout(broker, monkeypatch)
             return current._current.connection.connected
 
     assert asyncio.run(main())
+
+
+@pytest.mark.parametrize("connect_timeout", [5, None])
+def test_cancelled_sends_get_past_a_server_that_never_answers(monkeypatch, connect_timeout):
+    urls, attempt = ["memory://frozen", "memory://healthy"], Connection._attempt
+
+    async def attempt_or_time_out(connection, limit):
+        if connection._urls[0].hostname == "frozen":
+            await asyncio.wait_for(asyncio.Event().wait(), connect_timeout)
+        await attempt(connection, limit)
+
+    async def main():
+        async with aio.JobClient(urls, connect_timeout=connect_timeout) as client:
+            for number in range(10):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(client.send("jobs", number), 2)
+                    return number
+        return None
+
+    monkeypatch.setattr(Connection, "_attempt", attempt_or_time_out)
+    with asyncio.Runner(loop_factory=lambda: SimulatedLoop(ManualClock())) as runner:
+        number = runner.run(main())
+    assert number == (2 if connect_timeout else 7)  # after 5 seconds, or half of `timeout`
+    assert [each.payload for each in take_all(urls[1], "jobs")] == [number]
