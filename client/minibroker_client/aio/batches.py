@@ -7,12 +7,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Literal, Protocol
+from typing import Any, Literal
 
 from ..exceptions import PublisherBlocked, PublisherRefused
 from ..lifecycle.publishes import MandatoryPublishes, PublishTracker, nack_error
 from ..lifecycle.steps import ChannelIO, MaybeAwaitable
 from ..message import returned_error
+from .shells.base import Shell
 
 
 @dataclass(slots=True, eq=False)
@@ -35,22 +36,6 @@ class _Attempt:
     number: MaybeAwaitable[int] | None = None
 
 
-class Waits(Protocol):
-    """The members of a `Shell` with which a publisher waits."""
-
-    async def ready(self, timeout: float | None, confirming: bool) -> object:  # noqa: ASYNC109 -- `Shell`
-        """Wait until a message can be published."""
-        ...
-
-    async def wait_for_disk(self, seconds: float) -> None:
-        """Wait for a full data directory that has blocked a publish."""
-        ...
-
-    async def confirmed(self, channel: ChannelIO, number: int) -> bool:
-        """Wait for the confirm of a publish, and return `True` for an ack."""
-        ...
-
-
 class BatchPublisher:
     """A publisher to one destination, on a transport channel in confirm mode.
 
@@ -59,7 +44,7 @@ class BatchPublisher:
 
     def __init__(
         self,
-        waits: Waits,
+        shell: Shell[Any],
         raw: ChannelIO,
         exchange: str,
         routing_key: str,
@@ -67,7 +52,7 @@ class BatchPublisher:
         headers: Mapping[str, Any] | None,
     ) -> None:
         self.exchange, self.routing_key, self.headers = exchange, routing_key, headers
-        self._waits, self._raw, self._mandatory = waits, raw, mandatory
+        self._shell, self._raw, self._mandatory = shell, raw, mandatory
         self._publishes = PublishTracker.of(raw)
 
     async def publish(self, messages: Sequence[TrackedMessage]) -> None:
@@ -76,7 +61,7 @@ class BatchPublisher:
         Raises the first error, after recording all the outcomes that the broker still reports.
         """
         while messages:
-            await self._waits.ready(None, True)
+            await self._shell.ready(None, True)
             try:
                 await self._publish_until_blocked(messages)
                 return
@@ -84,7 +69,7 @@ class BatchPublisher:
                 raise
             except PublisherBlocked:
                 messages = [each for each in messages if each.state != "confirmed"]
-                await self._waits.wait_for_disk(inf)
+                await self._shell.wait_for_disk(inf)
 
     async def _publish_until_blocked(self, messages: Sequence[TrackedMessage]) -> None:
         attempts: list[_Attempt] = []
@@ -129,7 +114,7 @@ class BatchPublisher:
         for attempt in attempts:
             if not isinstance(attempt.number, int):
                 break
-            acked = await self._waits.confirmed(self._raw, attempt.number)
+            acked = await self._shell.confirmed(self._raw, attempt.number)
             error = self._record(attempt, attempt.number, acked)
             first_error = first_error or error
         if first_error is not None:

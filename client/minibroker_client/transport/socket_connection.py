@@ -191,17 +191,18 @@ class SocketConnection:
             self._on_lost(None)
             self.protocol.ensure_open()
 
-    def close(self) -> None:
-        """Send pending publishes, then close the connection.
+    def close(self, timeout: float | None = None) -> None:
+        """Send pending publishes, then close the connection. Waits `CLOSE_TIMEOUT` by default.
 
         If the broker is unreachable, a warning reports the messages that may not have arrived.
         Threads that are waiting on the connection get `RecoverableConnectionError`.
         """
+        timeout = CLOSE_TIMEOUT if timeout is None else timeout
         if not self.closed:
             try:
-                self.perform(self.protocol.close(), CLOSE_TIMEOUT)
+                self.perform(self.protocol.close(), timeout)
             except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
-                if self._wire.finish(CLOSE_TIMEOUT):
+                if self._wire.finish(timeout):
                     self.protocol.end(None, arrived=True)
             except (OSError, exceptions.AMQPError):
                 pass  # the connection is already gone

@@ -1,31 +1,36 @@
-"""Sends a blocking caller's jobs to an in-process data directory, without the event loop.
+"""Sends a blocking caller's jobs to a data directory, without the event loop.
 
-One thread publishes and syncs, which halves the thread switches of a send. It is not the caller's
-own thread, because neither a timeout nor Ctrl-C could end that thread's wait for a stalled disk.
+The caller itself writes to a shared directory's socket. In process, one other thread publishes and
+syncs, because neither a timeout nor Ctrl-C could end the caller's wait for a stalled disk, or for
+the broker's lock, which another thread holds while it writes.
 """
 
 from __future__ import annotations
 
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
+from math import inf
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast
 
 from minibroker.common.green import new_queue
+from minibroker.common.real_time import monotonic
+from minibroker.common.signals import raised_by_signal_handler
 from minibroker.wire.amqp.spec import ConfirmSelect
 
-from ...aio.batches import BatchPublisher
 from ...aio.shells.local import LocalShell
-from ...exceptions import MessageReturned, PublisherBlocked
+from ...exceptions import PublisherBlocked
+from ...lifecycle.publishes import nack_error
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
-from ...lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, run
+from ...lifecycle.steps import TRANSPORT_ERRORS
+from ...protocol.deadlines import REPLY_GRACE, ReplyDeadline
 from ...transport import get_transport
-from ...transport.base import Address, Listener, Returned
-from ...transport.model_channel import MemoryChannel
+from ...transport.base import Address, Connection, Listener, Returned, TransportChannel
 from ..dialects.data_directory import DirectoryDialect
 from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session
@@ -34,22 +39,119 @@ if TYPE_CHECKING:
     from minibroker.core.local import LocalConnection
 
     from ...transport.model_connection import MemoryConnection
+    from ...transport.socket_connection import SocketConnection
 
-Reply: TypeAlias = "SimpleQueue[Exception | None]"
-LEFT_TO_THE_LOOP = MessageReturned, PublisherBlocked, *TEMPORARY_ERRORS
-"""The errors after which the event loop must declare, wait or reconnect."""
+ConnectionT = TypeVar("ConnectionT", bound=Connection)
+Reply: TypeAlias = "SimpleQueue[bool | Exception]"
+LEFT_TO_THE_LOOP: tuple[type[Exception], ...] = PublisherBlocked, *TEMPORARY_ERRORS
+"""The errors after which the event loop must wait or reconnect."""
+UNRESPONSIVE = "the broker is unresponsive or blocks publishers"
 
 
-class DirectSender:
-    """A connection and a thread that send one job at a time. Thread-safe."""
+class DirectSender(ABC, Generic[ConnectionT]):
+    """A blocking connection that sends one job at a time. Thread-safe."""
 
-    def __init__(self, address: Address) -> None:
-        connection = get_transport(address.transport).connect(address)
-        self._connection = cast("MemoryConnection", connection)
-        self._flow_control = self._connection.inner.vhost.broker.flow_control
-        self._channel: MemoryChannel | None = None
-        self._requests: SimpleQueue[tuple[Callable[..., object], Reply] | None] = new_queue()
-        self._waiting: set[Reply] = set()
+    def __init__(self, connection: ConnectionT) -> None:
+        self._connection = connection
+        self._returned: list[Returned] = []
+        self._turn = threading.Lock()
+        try:
+            self._channel = self._open_channel(REPLY_GRACE)
+        except BaseException:
+            self.close()
+            raise
+
+    def _open_channel(self, timeout: float) -> TransportChannel:
+        with ReplyDeadline(timeout):
+            channel = self._connection.channel(Listener(self._returned.append))
+            channel.call(ConfirmSelect())
+        return channel
+
+    def try_send(self, outgoing: Outgoing, message: JobMessage) -> bool:
+        """Send a message, or return `False` if the event loop must declare, wait or reconnect."""
+        timeout = min(inf if outgoing.timeout is None else outgoing.timeout, threading.TIMEOUT_MAX)
+        if self._connection.closed or not self._turn.acquire(False):
+            return False  # the loop lets concurrent sends share a sync
+        try:
+            return self._send(outgoing.queue, message, timeout)
+        except LEFT_TO_THE_LOOP as error:
+            if raised_by_signal_handler(error):
+                raise
+            if not isinstance(error, TimeoutError):
+                return False
+            raise TimeoutError(
+                f"the message for queue {outgoing.queue!r} was not confirmed within "
+                f"{timeout:g} seconds: {self._timeout_reason()}"
+            ) from None
+        finally:
+            self._turn.release()
+
+    def _publish(self, queue: str, properties: dict[str, Any], body: bytes, timeout: float) -> bool:
+        """Publish, and return whether the message has reached a queue. Tracing wraps this."""
+        deadline, channel = monotonic() + timeout, self._channel
+        if channel.closed:  # the broker has rejected an earlier message
+            channel = self._channel = self._open_channel(timeout)
+        self._returned.clear()
+        number = channel.publish("", queue, body, channel.properties(properties), True, timeout)
+        if not self._confirmed(channel, number, deadline):
+            raise nack_error("", queue, number)
+        # An earlier message, whose send has timed out, may be returned late.
+        return not self._returned or (queue, properties["message_id"]) not in {
+            (each.routing_key, each.properties.message_id) for each, _, _ in self._returned
+        }
+
+    @abstractmethod
+    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
+        """Call `_publish` in the appropriate thread."""
+
+    @abstractmethod
+    def _timeout_reason(self) -> str: ...
+
+    @abstractmethod
+    def _confirmed(self, channel: TransportChannel, number: int, deadline: float) -> bool:
+        """Wait for the confirm of a publish, and return `True` for an ack."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Disconnect, and end the wait of `try_send`."""
+
+
+class SocketSender(DirectSender["SocketConnection"]):
+    """A sender to a shared directory's broker."""
+
+    _connection: SocketConnection
+
+    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
+        try:
+            return self._publish(queue, message.properties, message.body, timeout)
+        except PublisherBlocked:  # it has waited for the whole timeout
+            raise TimeoutError from None
+        finally:
+            if self._connection.closed:  # `close` has left this to the caller
+                self._connection.close()
+
+    def _timeout_reason(self) -> str:
+        blocked = self._connection.protocol.blocked
+        return UNRESPONSIVE if blocked is None else f"{UNRESPONSIVE}: {blocked}"
+
+    def _confirmed(self, channel: TransportChannel, number: int, deadline: float) -> bool:
+        return channel.confirmed(number, max(deadline - monotonic(), 0))
+
+    def close(self) -> None:
+        """Disconnect without waiting for the broker, which would block the event loop."""
+        if self._turn.acquire(False):
+            self._connection.close(timeout=0)
+        else:  # a send that a signal handler has interrupted holds the connection's locks
+            self._connection.abort()
+
+
+class InProcessSender(DirectSender["MemoryConnection"]):
+    """A sender to an in-process broker, with a thread that waits for the disk."""
+
+    def __init__(self, connection: MemoryConnection) -> None:
+        self._flow_control = connection.inner.vhost.broker.flow_control
+        self._requests: SimpleQueue[tuple[Callable[..., Any], Reply] | None] = new_queue()
+        self._reply: Reply = new_queue()
         self._is_busy = False
         self._thread = threading.Thread(target=self._serve, name="minibroker-send", daemon=True)
         try:
@@ -57,38 +159,32 @@ class DirectSender:
         except RuntimeError:
             connection.close()
             raise
+        super().__init__(connection)
 
-    def try_send(self, outgoing: Outgoing, message: JobMessage) -> bool:
-        """Send a message, or return `False` if the event loop must do so."""
-        if self._is_busy or self._waiting or self._flow_control.blocked:
-            return False  # the loop lets concurrent sends share a sync
+    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
         reply: Reply = new_queue()
+        self._reply = reply
+        if self._is_busy or self._flow_control.blocked or self._connection.closed:
+            return False
+        job = queue, message.properties, message.body, 0  # a blocked publish is left to the loop
+        self._requests.put((partial(copy_context().run, self._publish, *job), reply))
         try:
-            self._waiting.add(reply)
-            if self._connection.closed:
-                return False
-            publish = partial(copy_context().run, self._publish, outgoing.queue, message)
-            self._requests.put((publish, reply))
-            timeout = outgoing.timeout and min(outgoing.timeout, threading.TIMEOUT_MAX)
-            error = reply.get(timeout=timeout)
+            result = reply.get(timeout=timeout)
         except Empty:
-            raise TimeoutError(
-                f"the message for queue {outgoing.queue!r} was not confirmed within "
-                f"{outgoing.timeout:g} seconds: the disk is slow or cannot be written"
-            ) from None
-        finally:
-            self._waiting.discard(reply)
-        if error is not None and not isinstance(error, LEFT_TO_THE_LOOP):
-            raise error
-        return message.state == "confirmed"
+            raise TimeoutError from None
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _timeout_reason(self) -> str:
+        return "the disk is slow or cannot be written"
 
     def close(self) -> None:
-        """Disconnect, and end the waits of `try_send`."""
+        """Disconnect, and end the wait of `try_send`."""
         with suppress(*TRANSPORT_ERRORS):
             self._connection.close()
         self._requests.put(None)
-        for reply in self._waiting.copy():
-            reply.put(None)
+        self._reply.put(False)
         if not self._is_busy:  # otherwise the disk may be stalled
             self._thread.join()
 
@@ -99,55 +195,50 @@ class DirectSender:
             self._handle(*request)
             del request  # it holds the body, and the caller's context
 
-    def _handle(self, publish: Callable[..., object], reply: Reply) -> None:
-        self._is_busy, failure = True, None
+    def _handle(self, publish: Callable[..., bool], reply: Reply) -> None:
+        self._is_busy = True
+        result: bool | Exception
         try:
-            publish()
+            result = publish()
         except Exception as error:  # noqa: BLE001 -- raised by the caller
-            failure = error
+            result = error
         self._is_busy = False
-        reply.put(failure)
+        reply.put(result)
 
-    def _publish(self, queue: str, message: JobMessage) -> None:
-        if self._channel is None or self._channel.closed:
-            self._channel = self._connection.channel(Listener(self._on_returned))
-            self._channel.call(ConfirmSelect())
-        run(BatchPublisher(self, self._channel, "", queue, True, None).publish([message]))
-
-    def _on_returned(self, returned: Returned) -> None:
-        assert self._channel is not None
-        self._channel.confirms.record_return(returned)
-
-    async def ready(self, timeout: float | None, confirming: bool) -> None:  # noqa: ASYNC109 -- `Shell`
-        """Return at once, because a blocked publish is left to the event loop."""
-
-    async def wait_for_disk(self, seconds: float) -> None:
-        """Leave a blocked publish to the event loop."""
-        raise PublisherBlocked
-
-    async def confirmed(self, channel: ChannelIO, number: int) -> bool:
-        """Commit in this thread, or after the running commit, and return the confirm."""
-        assert self._channel is not None
+    def _confirmed(self, channel: TransportChannel, number: int, deadline: float) -> bool:
+        """Commit in this thread, or after the running commit. The caller enforces the deadline."""
         self._connection.reader.commit_and_confirm()
         self._connection.inner._commit_pending_confirms(in_this_thread=False)
-        return self._channel.confirmed(number)
+        return channel.confirmed(number)
 
 
-def open_direct_sender(session: Session) -> DirectSender | None:
-    """Open a sender that closes with a session, if that is on an in-process data directory."""
+def open_direct_sender(session: Session) -> DirectSender[Any] | None:
+    """Open a sender that closes with a session, if that is on a data directory."""
     connection, shell = session.connection, session.connection._shell
-    is_directory = isinstance(session.dialect, DirectoryDialect)
-    if not (isinstance(shell, LocalShell) and is_directory and connection.connected):
+    if not (isinstance(session.dialect, DirectoryDialect) and connection.connected):
         return None
-    if _limits_connections(shell._inner.inner):
-        return None  # the application may need the remaining ones
+    if isinstance(shell, LocalShell):
+        if _limits_connections(shell._inner.inner):
+            return None  # the application may need the remaining ones
+    elif len(connection._urls) > 1:
+        return None  # only the event loop fails over from a silent broker
     options = {**connection.options, "on_blocked": None, "on_unblocked": None}
     try:
-        sender = DirectSender(replace(connection._urls[0], password=None).address(options))
+        sender = _connect(replace(connection._urls[0], password=None).address(options))
     except (*TRANSPORT_ERRORS, RuntimeError):  # such as a limit on threads
         return None
     session.on_close = sender.close
     return sender
+
+
+def _connect(address: Address) -> DirectSender[Any]:
+    if not address.is_shared_directory:
+        connection = get_transport(address.transport).connect(address)
+        return InProcessSender(cast("MemoryConnection", connection))
+    from ...transport.shared_directory import transport  # noqa: PLC0415 -- like every transport
+
+    # This blocks the event loop, but the broker has just answered.
+    return SocketSender(transport.connect(replace(address, connect_timeout=REPLY_GRACE)))
 
 
 def _limits_connections(local: LocalConnection) -> bool:
