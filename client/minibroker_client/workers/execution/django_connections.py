@@ -1,15 +1,18 @@
 """Closes Django's broken database connections, so that handlers recover from a database restart.
 
-Unlike Django's requests, jobs ignore `CONN_MAX_AGE`: a connection may have session state, such as
-an initializer's `SET ROLE`, on which later jobs rely.
+All of the handlers' connections are closed when the worker stops. Unlike Django's requests, jobs
+ignore `CONN_MAX_AGE`: a connection may have session state, such as an initializer's `SET ROLE`, on
+which later jobs rely.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Executor
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -33,6 +36,27 @@ def call_handler(function: Callable[..., Any], *args: Any) -> Any:
     return function(*args)
 
 
+def is_in_use() -> bool:
+    """Return whether handlers may have database connections."""
+    return _configured_db() is not None
+
+
+def close_all() -> None:
+    """Close this thread's database connections."""
+    try:
+        for connection in _connections():
+            if not (connection.allow_thread_sharing or connection.in_atomic_block):  # a test's own
+                connection.close()
+    except Exception as error:  # noqa: BLE001 -- the worker must still stop
+        logger.warning("cannot close a Django database connection: %s", str(error))
+
+
+async def close_async_orm() -> None:
+    """Close the connections of Django's async ORM, which all coroutines of the process share."""
+    with suppress(RuntimeError):  # the interpreter is exiting
+        await asyncio.wrap_future(_async_orm_thread().submit(close_all))
+
+
 def check_async_orm() -> None:
     """Close the broken connections of Django's async ORM, before the next coroutine's queries.
 
@@ -40,7 +64,12 @@ def check_async_orm() -> None:
     """
     if "django.db" in sys.modules and _configured_db() and _check_is_queued.acquire(blocking=False):
         with suppress(RuntimeError):  # the interpreter is exiting
-            import_module("asgiref.sync").SyncToAsync.single_thread_executor.submit(_run_check)
+            _async_orm_thread().submit(_run_check)
+
+
+def _async_orm_thread() -> Executor:
+    executor: Executor = import_module("asgiref.sync").SyncToAsync.single_thread_executor
+    return executor
 
 
 def _run_check() -> None:
@@ -54,12 +83,16 @@ def _configured_db() -> Any:
     return db if is_imported and sys.modules["django.conf"].settings.configured else None
 
 
-def _close_broken(only_after_errors: bool) -> None:
+def _connections() -> list[Any]:
     if (db := _configured_db()) is None:
-        return
+        return []
     options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
+    return list(db.connections.all(**options))
+
+
+def _close_broken(only_after_errors: bool) -> None:
     try:
-        for connection in db.connections.all(**options):
+        for connection in _connections():
             # Without autocommit, the check would begin a transaction.
             is_due = connection.errors_occurred or (connection.autocommit and not only_after_errors)
             if is_due and not connection.in_atomic_block:  # a `TestCase` may have shared it

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from weakref import WeakSet
 
 from ...aio.async_message import IncomingMessage
 from ...aio.undo import result_of
-from ..common import logger
+from ..common import GRACE, logger
 from ..failures import Failure
 from ..handlers import Handler
-from .django_connections import check_async_orm
+from . import django_connections
 from .executor import Executor, argument_for
 from .results import Result, Success, awaited, time_limit_error
 from .threads import HandlerThreads
@@ -18,6 +21,8 @@ CANCEL_GRACE = 1.0
 """Seconds that a cancelled coroutine has for its clean-up, before it is abandoned."""
 MIN_ABANDONED_LIMIT = 8
 """The limit for abandoned calls, unless the worker's concurrency is higher."""
+_running_coroutines: WeakSet[LocalExecutor] = WeakSet()
+"""The open executors with coroutine handlers, which share the connections of Django's async ORM."""
 
 
 class LocalExecutor(Executor):
@@ -27,11 +32,15 @@ class LocalExecutor(Executor):
     running, the capacity is 0, which leaves the messages to other workers.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, concurrency: int) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, handlers: Iterable[Handler], concurrency: int
+    ) -> None:
         self._loop, self._concurrency = loop, concurrency
         self._threads = HandlerThreads(loop)
         self._abandoned: set[asyncio.Future[Result]] = set()
         self._max_abandoned = max(concurrency, MIN_ABANDONED_LIMIT)
+        if any(each.is_async for each in handlers):
+            _running_coroutines.add(self)
 
     async def _call(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.timeout is None:
@@ -51,15 +60,23 @@ class LocalExecutor(Executor):
         return task.result()
 
     async def close(self) -> None:
-        """Release the threads."""
+        """Release the threads, and the handlers' Django connections."""
         self._threads.close()
+        is_last = list(_running_coroutines) == [self]
+        _running_coroutines.discard(self)
+        if django_connections.is_in_use():
+            with suppress(TimeoutError):  # an abandoned call may occupy the async ORM's thread
+                async with asyncio.timeout(GRACE):
+                    await self._threads.wait_closed()
+                    if is_last:
+                        await django_connections.close_async_orm()
 
     async def _attempt(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.is_async:
             try:  # `awaited`, inlined
                 result: Result = Success(await handler.function(argument_for(handler, message)))
             finally:
-                check_async_orm()
+                django_connections.check_async_orm()
         elif handler.timeout is None:
             result = await self._threads.submit(handler, message)
         else:

@@ -18,7 +18,7 @@ from minibroker.common.green import new_queue
 
 from ...aio.async_message import IncomingMessage
 from ..handlers import Handler
-from .django_connections import call_handler
+from .django_connections import call_handler, close_all
 from .executor import argument_for
 from .results import Result, Success
 
@@ -40,11 +40,12 @@ class HandlerThreads:
         self._results: deque[tuple[asyncio.Future[Result], Result]] = deque()
         self._wakeup_scheduled = False
         self._threads = self._busy = 0
+        self._one_exited = asyncio.Event()
 
     def submit(self, handler: Handler, message: IncomingMessage) -> asyncio.Future[Result]:
         """Run a handler on a thread, with the task's context variables."""
         if self._busy == self._threads:
-            _start_thread(f"minibroker-handler-{self._threads + 1}", self._jobs)
+            _start_thread(f"minibroker-handler-{self._threads + 1}", self._jobs, self._exit)
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
@@ -55,6 +56,20 @@ class HandlerThreads:
     def close(self) -> None:
         """Make each thread exit after its current call."""
         self._jobs.put(None)
+
+    async def wait_closed(self) -> None:
+        """Wait until the idle threads have closed their database connections."""
+        while self._threads > self._busy:
+            self._one_exited.clear()
+            await self._one_exited.wait()
+
+    def _exit(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._on_exited)
+
+    def _on_exited(self) -> None:
+        self._threads -= 1
+        self._one_exited.set()
 
     def _run(
         self, future: asyncio.Future[Result], handler: Handler, message: IncomingMessage
@@ -119,14 +134,18 @@ def _resolve(future: Future[Any], function: Callable[[], Any]) -> None:
             del future  # the error's traceback refers to this frame
 
 
-def _start_thread(name: str, jobs: Jobs) -> threading.Thread:
-    thread = threading.Thread(target=_work, args=[jobs], name=name, daemon=True)
+def _start_thread(
+    name: str, jobs: Jobs, on_exit: Callable[[], None] = lambda: None
+) -> threading.Thread:
+    thread = threading.Thread(target=_work, args=[jobs, on_exit], name=name, daemon=True)
     thread.start()
     return thread
 
 
-def _work(jobs: Jobs) -> None:
+def _work(jobs: Jobs, on_exit: Callable[[], None]) -> None:
     while (job := jobs.get()) is not None:
         job()
         del job  # an idle thread must not retain a message
     jobs.put(None)  # for the next thread
+    close_all()
+    on_exit()
