@@ -6,7 +6,7 @@ import logging
 import os
 import re
 from pathlib import Path
-from urllib.parse import parse_qsl, quote, unquote
+from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from .advice import warn_user
 from .userfiles import expand_home
@@ -26,6 +26,14 @@ def absolute_path(name: str) -> str:
     if not path or Path(path).is_absolute():
         return path
     return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
+
+
+def absolute_file_url(url: str) -> str:
+    """Make the path of a `file:` URL absolute. Others are unchanged. Raises `ValueError`."""
+    if url.lstrip()[:5].lower() != "file:":
+        return url
+    directory, query = parse_file_url(url)
+    return f"{file_url(directory)}?{urlencode(query)}" if directory else url
 
 
 def from_kombu_url(url: str) -> str:

@@ -23,6 +23,9 @@ class NullLock:
     def release(self) -> None:
         """Do nothing."""
 
+    def _is_owned(self) -> bool:
+        return False
+
     def __enter__(self) -> Self:
         return self
 

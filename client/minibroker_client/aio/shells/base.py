@@ -51,6 +51,11 @@ class Shell(ConnectionIO, Protocol[C]):
         return None
 
     @property
+    def is_locked_by_caller(self) -> bool:
+        """Whether the calling thread holds an in-process broker's lock. Any thread may read it."""
+        return False
+
+    @property
     def is_ready(self) -> bool:
         """Whether `ready` may be skipped for a publish in confirm mode with a timeout of 0."""
         return True

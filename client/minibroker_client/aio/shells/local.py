@@ -80,6 +80,12 @@ class LocalShell(Shell["MemoryChannel"]):
         """The reason why the broker is blocking publishers, or `None` if it is not."""
         return self._inner.blocked
 
+    @property
+    def is_locked_by_caller(self) -> bool:
+        """Whether the calling thread holds the broker's lock."""
+        lock: Any = self._inner.inner.vhost.broker.lock
+        return bool(lock._is_owned())
+
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""
         channel = self._inner.channel(replace(listener, ended=self._wake))
