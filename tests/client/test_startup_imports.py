@@ -61,6 +61,20 @@ def test_program_imports_only_what_it_uses(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize("kind", ["file", "amqp"])
+def test_sending_a_job_loads_neither_the_worker_nor_unused_transports(kind, tmp_path) -> None:
+    program = "from minibroker_client import JobClient\nJobClient(sys.argv[1]).send('jobs', 1)"
+    unused = {
+        "email", "minibroker_client.backends.core", "minibroker_client.transport.shared_directory",
+        "minibroker_client.workers.job", "minibroker_client.workers.worker",
+        "minibroker_client.protocol.channel" if kind == "file" else "minibroker.model.queues",
+    }  # fmt: skip
+    with Broker() as broker:
+        url = broker.listen().url if kind == "amqp" else tmp_path.as_uri()
+        assert modules_after(program, url) & (NEVER_NEEDED | unused) == set()
+
+
+@pytest.mark.integration
 def test_names_of_modules_that_are_not_imported_yet_resolve() -> None:
     program = """
 import typing, minibroker

@@ -17,10 +17,13 @@ import logging
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from math import inf, isnan
+from typing import TYPE_CHECKING
 
 from ..transport.dialling import masked_url
-from .connection import ProtocolConnection
 from .shell import PendingAnswer
+
+if TYPE_CHECKING:
+    from .connection import ProtocolConnection
 
 logger = logging.getLogger(__name__)
 REFRESH_MARGIN = 180.0

@@ -47,6 +47,9 @@ STORAGE_RETRY_DELAY = 0.05
 class MemoryChannel(ReleasedMethods):
     """A `TransportChannel` that wraps a channel of an in-process broker."""
 
+    is_persistent = False
+    """Whether this is a `PersistentChannel`."""
+
     def __init__(self, connection: ModelConnection, inner: Channel, listener: Listener) -> None:
         self.connection = connection
         self.inner = inner
@@ -277,6 +280,8 @@ class PersistentChannel(MemoryChannel):
 
     The per-message methods avoid `super()`, which is slow.
     """
+
+    is_persistent = True
 
     def __init__(
         self,

@@ -11,10 +11,13 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from time import time
+from typing import TYPE_CHECKING
 
-from ..protocol.connection import ProtocolConnection
 from ..protocol.shell import PendingAnswer
 from ..protocol.token_refresh import TokenRefresh
+
+if TYPE_CHECKING:
+    from ..protocol.connection import ProtocolConnection
 
 
 def token_refresh_for(

@@ -8,15 +8,35 @@ docs/design/client.md explains the design.
   and `runner` takes it through `crashes`, `execution` and `outcomes`. `failures` classifies its
   exception, and `policy` makes the decisions on the way.
 - The caller's side: `sending`.
-- Both sides: `sessions` connects, `subscriptions` consumes, `bodies` and `models`
-  decode, and `dialects` has the differences between RabbitMQ, data directories and backends.
+- Both sides: `sessions` connects, `subscriptions` consumes, `bodies` and `models` decode,
+  `headers` filters, and `dialects` has the differences between brokers and backends.
 """
 
-from .blocking import Worker
-from .sending.blocking_client import JobClient
-from .sending.job_info import DelayedJob, JobInfo
+from __future__ import annotations
 
-RpcClient = JobClient
-"""Another name for `JobClient`."""
+from typing import TYPE_CHECKING
+
+from minibroker.common.lazy_imports import lazy_getattr
+
+if TYPE_CHECKING:
+    from .blocking import Worker
+    from .sending.blocking_client import JobClient, RpcClient
+    from .sending.job_info import DelayedJob, JobInfo
 
 __all__ = ["DelayedJob", "JobClient", "JobInfo", "RpcClient", "Worker"]
+
+if not TYPE_CHECKING:  # a program that only sends jobs does not load the worker
+    __getattr__ = lazy_getattr(
+        __name__,
+        {
+            "DelayedJob": "sending.job_info",
+            "JobClient": "sending.blocking_client",
+            "JobInfo": "sending.job_info",
+            "RpcClient": "sending.blocking_client",
+            "Worker": "blocking",
+        },
+    )
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from email.message import Message as MimeHeaders
 from typing import Any
 
 from ..aio.async_message import IncomingMessage
@@ -29,6 +28,8 @@ def _deserialize(message: IncomingMessage) -> Any:
         return message.payload
     if not content_type:
         return _decode_untyped(message)
+    from email.message import Message as MimeHeaders  # noqa: PLC0415 -- slow to import
+
     mime = MimeHeaders()
     mime["content-type"] = content_type
     media_type = JSON if mime.get_content_subtype().endswith("+json") else mime.get_content_type()

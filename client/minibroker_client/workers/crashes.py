@@ -36,8 +36,8 @@ from minibroker.jobs.names import crash_queue
 from ..exceptions import WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from .common import HOLD_FRACTION
+from .headers import application_headers
 from .job import Job, requeue
-from .outcomes import application_headers
 from .policy import Action, Crashed
 
 if TYPE_CHECKING:

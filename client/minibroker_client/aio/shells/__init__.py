@@ -6,16 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
 from ...transport.base import Address
 from .base import COMPLETED, Shell
-from .directory import open_directory
 from .local import LocalShell
 from .sockets import SocketShell
-from .threaded import ThreadedShell
 
 if TYPE_CHECKING:
     from ...backends.transport import RemoteTransport
@@ -41,15 +39,19 @@ async def open_shell(
     # The capabilities decide, not the class: a third-party transport may wrap a built-in one and
     # forward its attributes.
     transport = get_transport(address.transport)
-    shell: SocketShell | ThreadedShell | LocalShell
+    shell: Shell[Any]
     if address.is_shared_directory:
+        from .directory import open_directory  # noqa: PLC0415 -- like every transport
+
         shell = await open_directory(address, on_event, on_lost)
     elif transport.capabilities.asynchronous:
         sockets = cast("SocketTransport", transport)
         shell = await sockets.connect_async(address, SocketShell.connect, on_event, on_lost)
     elif transport.capabilities._is_backend:
+        from .threaded import ThreadedShell  # noqa: PLC0415 -- like every transport
+
         backend = cast("RemoteTransport", transport)
         shell = await ThreadedShell.connect(backend, address, on_event, on_lost)
     else:
         shell = LocalShell(cast("LocalTransport", transport).connect(address), on_event, on_lost)
-    return cast("Shell[ChannelIO]", shell)
+    return shell

@@ -12,15 +12,14 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
-from ...transport.model_channel import PersistentChannel
 from .base import COMPLETED, Shell
 
 if TYPE_CHECKING:
-    from ...transport.model_channel import MemoryChannel
+    from ...transport.model_channel import MemoryChannel, PersistentChannel
     from ...transport.model_connection import MemoryConnection
 
 EVENTS_PER_ITERATION = 200
@@ -43,6 +42,10 @@ class _Written:
         if self.channel.write_failed:
             for delay in self.channel.storage_retries(self.settles, self.timeout):
                 yield from asyncio.sleep(delay).__await__()
+
+
+def _is_persistent(channel: MemoryChannel) -> TypeGuard[PersistentChannel]:
+    return channel.is_persistent  # importing the class would load the broker's model
 
 
 class LocalShell(Shell["MemoryChannel"]):
@@ -89,7 +92,7 @@ class LocalShell(Shell["MemoryChannel"]):
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""
         channel = self._inner.channel(replace(listener, ended=self._wake))
-        if isinstance(channel, PersistentChannel):
+        if _is_persistent(channel):
             channel.waits_for_storage = False
         return channel
 
@@ -159,12 +162,12 @@ class LocalShell(Shell["MemoryChannel"]):
 
     async def published(self, channel: MemoryChannel, stall_timeout: float | None = None) -> None:
         """Wait until a publish is in the data directory, if its write has failed."""
-        if type(channel) is PersistentChannel and channel.write_failed:
+        if _is_persistent(channel) and channel.write_failed:
             await _Written(channel, False, inf if stall_timeout is None else stall_timeout)
 
     def settled(self, channel: MemoryChannel) -> Awaitable[None]:
         """Return an awaitable for the channel's acks so far; see `Shell.settled`."""
-        return _Written(channel, True) if isinstance(channel, PersistentChannel) else COMPLETED
+        return _Written(channel, True) if _is_persistent(channel) else COMPLETED
 
     def write_out(self) -> None:
         """Write the broker's changes to its data directory, if it has one."""
