@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from typing import TypeVar
 
 from ...common.real_time import monotonic
 from ...errors import InternalError
@@ -24,6 +25,7 @@ from .options import DurabilityOptions, SyncPolicy
 from .worker import CommitWorker
 from .writer import NO_PROCESS, LogWriter, logger
 
+T = TypeVar("T")
 COMPRESSION_THRESHOLD = 1024
 """Minimum body size, in bytes, at which compression is worthwhile."""
 DISK_RECHECK_TIMEOUT = 1.0
@@ -173,6 +175,18 @@ class Committer(AbstractCommitter):
         """Notify the worker of new data to write, or of the first entry in `Journal.confirms`."""
         if self.worker is not None:
             self.worker.notify_work()
+
+    def run_with_own_commit(self, publish: Callable[[], T]) -> T:
+        """Call a function that commits its own changes, without waking the worker for them."""
+        if (worker := self.worker) is None:
+            return publish()
+        with self.lock:
+            worker.begin_own_commit()
+        try:
+            return publish()
+        finally:
+            with self.lock:
+                worker.end_own_commit()
 
     def request_commit(self) -> None:
         """Request an immediate commit, for callers that must not block, such as an event loop.

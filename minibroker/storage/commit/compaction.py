@@ -307,9 +307,16 @@ class Compactor:
             return None
         if self.log.end >= self._checkpoint_due or self.log.needs_roll or self._drops_again:
             return 0
-        if self._rewrite is None and self._syncs_seen == self.writer.progress.syncs:
+        has_synced = self._syncs_seen != self.writer.progress.syncs
+        if self._rewrite is None and not (has_synced and self._may_free_space):
             return None
         return max(0.0, self._next_step - self.now())
+
+    @property
+    def _may_free_space(self) -> bool:
+        """Whether compaction can do anything. It leaves the last segment alone if there is room."""
+        is_short = self.space.shortage is not None or self.space.must_drop
+        return is_short or len(self.log.segments) > 1 or bool(self._deletable)
 
     @property
     def _is_too_large(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+from math import inf
 from typing import TYPE_CHECKING
 
 import pytest
@@ -396,7 +397,10 @@ def copied(world: RestartableBroker) -> int:
 def test_idle_compaction_runs_only_once_per_commit(
     world: RestartableBroker, channel: Channel
 ) -> None:
-    publish(world, 20)
+    publish(world, 1)
+    assert world.compactor.due_in is None  # the only segment cannot be compacted
+    publish(world, 20, size=world.committer.log.segment_size // 16)
+    world.compactor._checkpoint_due = inf
     assert world.compactor.due_in is not None
     world.compactor._next_step = 0
     with world.writer.exclusive_commit():

@@ -37,6 +37,7 @@ from ..sessions import Session
 
 if TYPE_CHECKING:
     from minibroker.core.local import LocalConnection
+    from minibroker.storage.commit.committer import Committer
 
     from ...transport.model_connection import MemoryConnection
     from ...transport.socket_connection import SocketConnection
@@ -149,7 +150,10 @@ class InProcessSender(DirectSender["MemoryConnection"]):
     """A sender to an in-process broker, with a thread that waits for the disk."""
 
     def __init__(self, connection: MemoryConnection) -> None:
-        self._flow_control = connection.inner.vhost.broker.flow_control
+        model = connection.inner.vhost.broker
+        assert model.journal is not None
+        self._flow_control = model.flow_control
+        self._committer = cast("Committer", model.journal.committer)
         self._requests: SimpleQueue[tuple[Callable[..., Any], Reply] | None] = new_queue()
         self._reply: Reply = new_queue()
         self._is_busy = False
@@ -199,7 +203,7 @@ class InProcessSender(DirectSender["MemoryConnection"]):
         self._is_busy = True
         result: bool | Exception
         try:
-            result = publish()
+            result = self._committer.run_with_own_commit(publish)
         except Exception as error:  # noqa: BLE001 -- raised by the caller
             result = error
         self._is_busy = False
