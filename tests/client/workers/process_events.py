@@ -1,5 +1,4 @@
 """A program whose client or worker meets an event of its process: EVENT FLAVOUR ROLE URL."""
-# ruff: noqa: T201 -- the test reads the output
 
 import asyncio
 import os
@@ -15,6 +14,10 @@ EVENT, FLAVOUR, ROLE, URL = sys.argv[1:]
 IS_ASYNC = FLAVOUR == "asyncio"
 PACKAGE = aio if IS_ASYNC else minibroker_client
 LOOP = asyncio.new_event_loop()
+
+
+def say(*words):
+    os.write(1, f"{' '.join(words)}\n".encode())
 
 
 def wait(result):
@@ -64,7 +67,7 @@ def fork():
     else:
         wait(subject.send("jobs", "held"))
     if not os.fork():
-        print("forked", flush=True)
+        say("forked")
         os.read(0, 1)
     os._exit(0)
 
@@ -94,18 +97,18 @@ def close_on_signal():
         try:
             wait((subject if ROLE == "client" else connected_client()).call("signal", 0))
         except minibroker_client.exceptions.ConnectionLost:
-            print("interrupted")
+            say("interrupted")
     wait(*closings)
-    print("running" if worker.running else "stopped")
+    say("running" if worker.running else "stopped")
     wait(worker.stop())
 
 
 def stop_with_django():
     """Print whether the connections of the handlers and of the application are open."""
     import django  # noqa: PLC0415 -- slow to import
-    from asgiref.sync import sync_to_async  # noqa: PLC0415
-    from django.conf import settings  # noqa: PLC0415
-    from django.db import connections  # noqa: PLC0415
+    from asgiref.sync import sync_to_async  # noqa: PLC0415 -- as above
+    from django.conf import settings  # noqa: PLC0415 -- as above
+    from django.db import connections  # noqa: PLC0415 -- as above
 
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}
     settings.configure(DATABASES={"default": database})
@@ -119,7 +122,7 @@ def stop_with_django():
         await sync_to_async(query)()
 
     def report(*found):
-        print(*("closed" if each.connection is None else "open" for each in found))
+        say(*("closed" if each.connection is None else "open" for each in found))
 
     used = SimpleQueue()
     query()

@@ -136,6 +136,9 @@ class JobControl:
         If several jobs have this ID, all waiting ones are removed. The removal is stored before
         this returns. The search reads all waiting jobs. MiniBroker indexes them if it is repeated.
 
+        A broker restart or a lost connection requeues the running jobs. Such a job can be cancelled
+        although its earlier run continues.
+
         Args:
             queue: The queue that the job was sent to.
             message_id: The ID that `send` returned.
