@@ -19,7 +19,6 @@ from ..shared.files import LOG_FILE, ServingLock, create_file
 from ..shared.isolation import remaining_limits
 from ..storage.segments.ownership import no_follow_flag
 from .broker import Broker
-from .preloading import preload_broker
 
 CHECK_INTERVAL = 1.0
 """The broker exits after this many seconds without any client."""
@@ -79,7 +78,7 @@ class OnDemandBroker:
                 await asyncio.sleep(CHECK_INTERVAL)
                 if server.connections:
                     self._accepted = -1
-                    await asyncio.to_thread(preload_broker)  # a short script's broker is spared
+                    await self._listener.preload()  # not earlier, for the sake of short scripts
                     await server.empty.wait()
         finally:
             self._stopping.set()

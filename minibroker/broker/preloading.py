@@ -18,13 +18,17 @@ OTHER_MODULES = "minibroker.management.directory_api", "regex", "zlib_ng.zlib_ng
 
 @cache
 def preload_broker() -> None:
-    """Import the broker's features, and the HTTP API for the clients of a data directory."""
+    """Import the broker's features, and the HTTP API for the clients of a data directory.
+
+    This raises nothing, because the broker must keep serving. A feature reports its own error.
+    """
     for name in PACKAGES:
         _import_package(f"minibroker.{name}")
     for name in OTHER_MODULES:
-        _try_import(name)
+        with suppress(Exception):
+            import_module(name)
     for codec in CODECS:
-        with suppress(ImportError):
+        with suppress(Exception):
             codec.load()
 
 
@@ -39,10 +43,7 @@ def preload_server() -> None:
 
 
 def _import_package(name: str) -> None:
-    for module in walk_packages(import_module(name).__path__, f"{name}."):
-        _try_import(module.name)
-
-
-def _try_import(name: str) -> None:
-    with suppress(ImportError):  # the feature reports this if it is used
-        import_module(name)
+    with suppress(Exception):
+        for module in walk_packages(import_module(name).__path__, f"{name}."):
+            with suppress(Exception):
+                import_module(module.name)

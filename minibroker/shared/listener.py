@@ -77,11 +77,7 @@ class DirectoryListener:
         on_stop: Callable[[], None] | None = None,
         preload: Callable[[], None] | None = None,
     ) -> None:
-        """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop.
-
-        `preload` runs before a client from another installation is served, because a deploy may
-        then delete the broker's own.
-        """
+        """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop."""
         self._directory = directory
         self._broker = broker
         self._new_http_api = new_http_api
@@ -271,11 +267,24 @@ class DirectoryListener:
         ensure_spare_descriptors(sock.fileno())
         if self._broker is not None:
             self._broker._require_options(DirectoryOptions.from_mapping(request))
-        if self._preload and request.get("installation") not in (None, handshake.INSTALLATION):
-            await asyncio.to_thread(self._preload)
+        if request.get("installation") not in (None, handshake.INSTALLATION):
+            await self.preload()  # a deploy may be about to delete the broker's own
         if service == "http" and self._http_api is None:
-            self._http_api = self._new_http_api()
+            try:
+                self._http_api = self._new_http_api()
+            except ImportError as error:
+                raise LogError(
+                    f"the broker cannot load its HTTP API from {handshake.INSTALLATION} ({error}). "
+                    f"If that was deleted or upgraded, restart the broker, process {os.getpid()}"
+                ) from error
         return str(service)
+
+    async def preload(self) -> None:
+        """Import the broker's remaining code, without holding up the connected clients."""
+        if self._preload is not None:
+            with suppress(RuntimeError):  # no thread can be started
+                await asyncio.to_thread(self._preload)
+            self._preload = None
 
     async def _stop(self, even_with_clients: bool) -> None:
         if self._on_stop is None:

@@ -120,3 +120,21 @@ def test_only_a_client_of_another_installation_makes_the_broker_preload(
         request = {"service": "broker", "installation": installation}
         connecting.try_request(directory, request, TIMEOUT).close()
     assert len(calls) == (installation == "/another")
+
+
+def test_broker_that_is_too_late_to_preload_serves_messages_and_explains_its_error(
+    directory, url, monkeypatch, capfd
+):
+    def fail(name):
+        raise SyntaxError(f"{name} is being overwritten")
+
+    monkeypatch.setattr(preloading, "preload_broker", preloading.preload_broker.__wrapped__)
+    monkeypatch.setattr(preloading, "import_module", fail)
+    monkeypatch.setitem(sys.modules, "minibroker.management.directory_api", None)
+    with Broker(data=directory) as broker, JobClient(url) as client:
+        broker.share()
+        request = {"service": "broker", "installation": "/another"}
+        connecting.try_request(directory, request, TIMEOUT).close()
+        assert main(["queues", "--url", url]) == 2
+        assert f"restart the broker, process {os.getpid()}" in capfd.readouterr().err
+        client.send("jobs", 1)
