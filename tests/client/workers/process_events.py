@@ -74,7 +74,7 @@ def fork():
 
 def close_on_signal():
     """Close from a signal handler, while the main thread waits for the client or the worker."""
-    received, closings = SimpleQueue(), []
+    received, closings, is_interrupted = SimpleQueue(), [], threading.Event()
     worker = started_worker(received.put)
     subject = connected_client() if ROLE == "client" else worker
     close = subject.close if ROLE == "client" else worker.stop
@@ -92,12 +92,15 @@ def close_on_signal():
     def raise_signal(_):
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         assert received.get() == "closed"
+        if ROLE == "client":  # a reply could overtake the task that closes
+            is_interrupted.wait()
 
     with other:
         try:
             wait((subject if ROLE == "client" else connected_client()).call("signal", 0))
         except minibroker_client.exceptions.ConnectionLost:
             say("interrupted")
+            is_interrupted.set()
     wait(*closings)
     say("running" if worker.running else "stopped")
     wait(worker.stop())

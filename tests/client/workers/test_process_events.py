@@ -155,6 +155,16 @@ def test_relative_url_is_resolved_again_for_a_new_use(place, flavour, leave, cha
     assert payloads("file:data") == [2]
 
 
+@pytest.mark.parametrize("name", ["a b", "ü", "100%41", "a;b", "a#b", "a&b=c"])
+def test_relative_url_works_below_any_directory_name(tmp_path, monkeypatch, name):
+    (folder := tmp_path / name).mkdir()
+    monkeypatch.chdir(folder)
+    with JobClient("file:my%20data?fsync=never&disk_limit=64MiB") as client:
+        monkeypatch.chdir(tmp_path)
+        client.send("jobs", 1)
+    assert payloads((folder / "my data").as_uri()) == [1]
+
+
 # -- signals
 
 

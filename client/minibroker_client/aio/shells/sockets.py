@@ -425,7 +425,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         sock = transport.get_extra_info("socket")
         if sys.platform == "win32":  # pragma: no cover -- elsewhere, asyncio sets this option
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._fd = sock.fileno()
+        self._socket, self._fd = sock, sock.fileno()
         on_fork(self._forked)
         self._reading.transport = self.transport
         self.wait_until_sent()
@@ -520,8 +520,8 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
 
     def _forked(self, parent: int) -> None:
         """Release the socket in a forked child, which would otherwise keep the connection open."""
-        if not self._socket_closed.done():  # otherwise its descriptor may have been reused
-            release_in_child([self._fd])
+        if not self._socket_closed.done():
+            release_in_child([self._socket.fileno()])  # with TLS, it may be closed already
 
     def _end_as_lost(self, reason: str) -> None:
         self._end(exceptions.ConnectionLost(f"the connection to {self._url} was lost: {reason}"))

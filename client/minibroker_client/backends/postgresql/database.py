@@ -17,6 +17,8 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+from minibroker.common.forks import on_fork, release_in_child
+
 from ...transport.base import Address
 from ..core.driver import MIB, DriverError
 from ..core.shared import import_optional
@@ -104,6 +106,7 @@ class Database:
             raise DriverError(_describe(error)) from error
         self._pgconn = self._connection.pgconn
         self._socket: int = self._pgconn.socket
+        on_fork(self._forked)
         self._preparable, self._prepared_name = "", b""
         try:
             [(pid, is_read_only, isolation)] = self.run(SESSION)
@@ -249,6 +252,11 @@ class Database:
                 self._pgconn.consume_input()
         except self._error as error:
             raise DriverError(_describe(error)) from error
+
+    def _forked(self, parent: int) -> None:
+        """Release the socket in a forked child, so that the session ends with the parent."""
+        if not self._connection.closed:
+            release_in_child([self._socket])
 
     def close(self) -> None:
         """Disconnect. An unfinished statement is cancelled after `WAIT_INTERVAL` of silence."""

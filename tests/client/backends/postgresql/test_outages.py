@@ -1,5 +1,7 @@
 """Statements that the client gives up on."""
 
+import os
+import stat
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -149,6 +151,14 @@ def test_a_forked_child_leaves_its_parents_statement_alone(driver, server, schem
     assert run_in_fork(driver.close) == "None"
     holder.commit()
     assert driver.size("q") == 2
+
+
+def test_a_forked_child_does_not_keep_the_session_open(driver):
+    def has_socket():
+        return stat.S_ISSOCK(os.fstat(driver.database._socket).st_mode)
+
+    assert (run_in_fork(has_socket), has_socket()) == ("False", True)
+    put(driver, b"after the fork")
 
 
 def test_a_libpq_that_can_only_block_does_not_cancel(
