@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
@@ -39,7 +39,7 @@ async def open_shell(
     # The capabilities decide, not the class: a third-party transport may wrap a built-in one and
     # forward its attributes.
     transport = get_transport(address.transport)
-    shell: Shell[Any]
+    shell: object
     if address.is_shared_directory:
         from .directory import open_directory  # noqa: PLC0415 -- like every transport
 
@@ -54,4 +54,4 @@ async def open_shell(
         shell = await ThreadedShell.connect(backend, address, on_event, on_lost)
     else:
         shell = LocalShell(cast("LocalTransport", transport).connect(address), on_event, on_lost)
-    return shell
+    return cast("Shell[ChannelIO]", shell)

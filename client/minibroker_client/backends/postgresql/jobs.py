@@ -106,7 +106,7 @@ class _Request:
         values = {"place": place, "id": row_id, "last": last, "count": request.count + 1}
         if request.after:  # alone, because the query for another state can read the whole queue
             rows = self._query(job_statements.page([STATES[state]], resumes=True), **values)
-        following = [each for each in request.states if STATES.index(each) > state]
+        following: list[JobState] = [each for each in request.states if STATES.index(each) > state]
         if following and len(rows) <= request.count:
             rows += self._query(job_statements.page(following, resumes=False), **values)
         fitting = list(takewhile(lambda row: row[-1] is not None, rows[: request.count]))
