@@ -59,8 +59,9 @@ def fork():
 
     subject = started_worker(hold) if ROLE == "worker" else connected_client()
     if not (child := os.fork()):
-        os._exit(0)
-    os.waitpid(child, 0)
+        os._exit(ROLE == "worker" and (subject.running or subject.healthy))
+    assert os.waitpid(child, 0)[1] == 0
+    assert ROLE == "client" or subject.healthy
     if ROLE == "worker":
         send_job("held")
         wait_for_input(received.get)
