@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from minibroker_client.settings.options import REMOTE, family_of
 from minibroker_client.transport import scheme_of
 
-from ..common.file_urls import from_kombu_url
+from ..common.file_urls import from_kombu_url, is_file_url
 from ..common.urls import is_url, read_url
 from ..errors import LogCorrupt, LogError, LogLocked, describe_corruption
 from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
@@ -114,7 +114,7 @@ class Api(HttpApi):
 
             self.directory = ProjectDirectory(Path(self.project.data).as_uri(), initialize)
             self.address = str(self.project)
-        elif url.lstrip()[:5].lower() == "file:":
+        elif is_file_url(url):
             from .directory import DataDirectory  # noqa: PLC0415 -- a server does not need it
 
             self.directory = DataDirectory(url, initialize)

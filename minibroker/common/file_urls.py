@@ -28,9 +28,14 @@ def absolute_path(name: str) -> str:
     return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
 
 
+def is_file_url(text: str) -> bool:
+    """Return whether a string has the scheme `file:`, in any letter case."""
+    return text.lstrip()[:5].lower() == "file:"
+
+
 def absolute_file_url(url: str) -> str:
     """Make the path of a `file:` URL absolute. Others are unchanged. Raises `ValueError`."""
-    if url.lstrip()[:5].lower() != "file:":
+    if not is_file_url(url):
         return url
     directory, query = parse_file_url(url)
     return f"{file_url(directory)}?{urlencode(query)}" if directory else url

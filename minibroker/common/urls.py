@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, quote, unquote
 
-from .file_urls import from_kombu_url
+from .file_urls import from_kombu_url, is_file_url
 
 URL_FORMAT = "scheme://user:password@host:port/vhost"
 ESCAPES = {"/": "%2F", "?": "%3F", "#": "%23"}
@@ -81,7 +81,7 @@ def mask_libpq_secrets(text: str, mask: str = "**") -> str:
 
 def is_url(text: str) -> bool:
     """Return whether a string is a URL, as opposed to a bare host name."""
-    return "://" in text or text.lstrip()[:5].lower() == "file:"
+    return "://" in text or is_file_url(text)
 
 
 def split_urls(text: str, is_postgresql: SchemeTest = lambda _: False) -> list[str]:
@@ -92,7 +92,7 @@ def split_urls(text: str, is_postgresql: SchemeTest = lambda _: False) -> list[s
     """
     found: list[str] = []
     for piece in map(from_kombu_url, _pieces(text)):
-        at = len(piece) if piece.lstrip()[:5].lower() == "file:" else piece.rfind("@") + 1
+        at = len(piece) if is_file_url(piece) else piece.rfind("@") + 1
         if "?" in piece and is_postgresql(piece.partition("://")[0].lstrip().lower()):
             at = len(piece)  # libpq's parameters may contain `;`
         first, *others = piece[at:].split(";")
@@ -103,7 +103,7 @@ def split_urls(text: str, is_postgresql: SchemeTest = lambda _: False) -> list[s
 def _pieces(text: str) -> Iterator[str]:
     """Split a string at each `;` that is followed by a scheme or by another `user:password@`."""
     for piece in _URL_SEPARATOR.split(text):
-        if piece.lstrip()[:5].lower() != "file:":
+        if not is_file_url(piece):
             while (found := _LOGIN_SEPARATOR.search(piece)) is not None:
                 yield piece[: found.end(1)]
                 piece = piece[found.end() :]  # noqa: PLW2901 -- continue with the remainder

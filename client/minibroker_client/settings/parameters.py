@@ -9,6 +9,7 @@ from typing import Any, cast
 from urllib.parse import parse_qsl, quote, urlencode
 
 from minibroker.common.advice import did_you_mean
+from minibroker.common.file_urls import is_file_url
 from minibroker.common.text_values import BOOLEANS
 from minibroker.common.urls import is_url, mask_libpq_secrets, read_url, split_urls, write_url
 
@@ -277,7 +278,7 @@ def parse_url(url: str) -> dict[str, Any]:
     Raises:
         ValueError: The URL is malformed or has an unknown query parameter.
     """
-    if url.lstrip()[:5].lower() == "file:":
+    if is_file_url(url):
         directory, query = parse_file_url(url)
         found: dict[str, Any] = {"transport": "file", "hostname": directory}
         return found | dict.fromkeys(URL_PARTS) | _read_query("file", query)
