@@ -33,32 +33,43 @@ class Failover:
 
         The earlier attempt continues, because its server may only be slow.
         """
-        count, limit = len(self._pending._urls), self._pending._urls[0].connect_timeout
-        if count == 1:
+        if len(self._pending._urls) == 1:
             return await self._pending
-        now, total = asyncio.get_running_loop().time, inf if seconds is None else seconds
-        is_stale = now() - self._round_start >= total or any(each.done() for each in self._attempts)
-        if self._attempts and is_stale and not any(map(_has_connected, self._attempts)):
+        total = inf if seconds is None else seconds
+        if self._attempts and self._is_round_stale(total):
             await self.close()
         if not self._attempts:
-            self._round_start, self._first = now(), self._first_url()
+            self._round_start, self._first = _now(), self._first_url()
             self._start_attempt()
-        share = inf if limit and limit <= total / count else total / count
         attempts = self._attempts
         while not (done := [each for each in attempts if each.done()]):
-            started = len(attempts)
-            delay = self._round_start + started * share - now() if started < count else inf
-            timeout = None if delay == inf else delay
-            if not (await asyncio.wait(attempts, timeout=timeout, return_when=FIRST_COMPLETED))[0]:
+            timeout = self._time_to_next_attempt(total)
+            ended, _ = await asyncio.wait(attempts, timeout=timeout, return_when=FIRST_COMPLETED)
+            if not ended:
                 self._start_attempt()
-        self._attempts = [chosen := next(filter(_has_connected, done), done[0])]
+        chosen = next(filter(_has_connected, done), done[0])
+        self._attempts = [chosen]  # for the next caller, if this one is cancelled now
         await _abandon([each for each in attempts if each is not chosen])
         self._attempts = []
         self._previous = chosen.result()
         return self._previous
 
+    def _is_round_stale(self, total: float) -> bool:
+        """Return whether an earlier caller's round has failed, or has used up `total` seconds."""
+        if any(map(_has_connected, self._attempts)):
+            return False
+        return _now() - self._round_start >= total or any(each.done() for each in self._attempts)
+
+    def _time_to_next_attempt(self, total: float) -> float | None:
+        """Return the seconds until an attempt starts at the next URL, or `None` for never."""
+        urls, started = self._pending._urls, len(self._attempts)
+        share, limit = total / len(urls), urls[0].connect_timeout or inf
+        if started == len(urls) or limit <= share:  # one attempt also tries all URLs in turn
+            return None
+        return self._round_start + started * share - _now()
+
     def _first_url(self) -> int:
-        """Return the index of the first URL, or for one round, of the one after a silent server."""
+        """Return the index at which a new round starts: 0, or just after a silent server."""
         lost, self._previous = self._previous, None
         if lost is None or not (isinstance(lost._shell, SocketShell) and lost._shell.went_silent):
             return 0
@@ -78,6 +89,10 @@ class Failover:
 async def _abandon(attempts: list[asyncio.Task[Connection]]) -> None:
     for attempt in [each for each in attempts if not each.cancel() and _has_connected(each)]:
         await close_connection(attempt.result())
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 def _has_connected(attempt: asyncio.Task[Connection]) -> bool:
