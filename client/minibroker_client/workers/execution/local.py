@@ -21,7 +21,7 @@ CANCEL_GRACE = 1.0
 """Seconds that a cancelled coroutine has for its clean-up, before it is abandoned."""
 MIN_ABANDONED_LIMIT = 8
 """The limit for abandoned calls, unless the worker's concurrency is higher."""
-_running_coroutines: WeakSet[LocalExecutor] = WeakSet()
+_async_orm_users: WeakSet[LocalExecutor] = WeakSet()
 """The open executors with coroutine handlers, which share the connections of Django's async ORM."""
 
 
@@ -40,7 +40,7 @@ class LocalExecutor(Executor):
         self._abandoned: set[asyncio.Future[Result]] = set()
         self._max_abandoned = max(concurrency, MIN_ABANDONED_LIMIT)
         if any(each.is_async for each in handlers):
-            _running_coroutines.add(self)
+            _async_orm_users.add(self)
 
     async def _call(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.timeout is None:
@@ -62,8 +62,9 @@ class LocalExecutor(Executor):
     async def close(self) -> None:
         """Release the threads, and the handlers' Django connections."""
         self._threads.close()
-        is_last = list(_running_coroutines) == [self]
-        _running_coroutines.discard(self)
+        was_user = self in _async_orm_users
+        _async_orm_users.discard(self)
+        is_last = was_user and not _async_orm_users
         if django_connections.is_in_use():
             with suppress(TimeoutError):  # an abandoned call may occupy the async ORM's thread
                 async with asyncio.timeout(GRACE):
