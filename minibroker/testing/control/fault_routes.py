@@ -164,9 +164,10 @@ def _clear(target: Target, request: Request) -> object:
 def _faults(target: Target, _: Request) -> object:
     faults = target.broker.faults
     with faults.lock:
+        waiting = (each for of_kind in faults.at.values() for each in of_kind)
         return {
             "killed": target.broker.killed,
-            "waiting": [_fault_view(each) for of_kind in faults.at.values() for each in of_kind],
+            "waiting": [_fault_view(each) for each in waiting if not each.trigger.is_explored],
             "happened": [_record_view(each) for each in faults.happened],
         }
 

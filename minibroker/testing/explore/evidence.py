@@ -167,7 +167,7 @@ class Evidence:
         if not is_unconfirmed or is_repeated or self.trial.inputs:
             return False
         silent = self._rerun(Variant.SILENT_LOSS)
-        if silent.trial.target is None:
+        if not silent.trial.has_fired:
             return False
         if not self.is_command:
             return _lines_of(silent.raised) != _lines_of(self.raised)
@@ -292,7 +292,7 @@ class Evidence:
     def passes_without_flag(self) -> bool:
         """Return whether the test passes if the withheld message is not marked as redelivered."""
         again = self._rerun(Variant.WITHOUT_FLAG)
-        return again.trial.target is not None and not again.failed
+        return again.trial.has_fired and not again.failed
 
     def is_due_to_early_ack(self) -> bool:
         """Return whether a crash fails the test because of an ack that had taken effect."""

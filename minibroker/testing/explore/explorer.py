@@ -46,7 +46,7 @@ NO_ACK = (
     "the test ended before the consumer's ack, so a lost ack and a crash were not explored: call "
     "settle before the assertions"
 )
-NOT_REACHED = "the event did not occur in the rerun"
+NOT_REACHED = "the event did not occur in the rerun, or the fault did not take effect"
 UNDECIDED = {
     Verdict.TOO_EARLY: (
         "the test failed before the application had recovered, so it does not wait long enough"
@@ -179,7 +179,7 @@ class Explorer:
             self._prover.doubt(proof.BROKEN, point.place, str(point))
             return
         run = self._reruns.run(point)
-        if run.trial.target is None:
+        if not run.trial.has_fired:
             self._reruns.is_broken = run.failed and self._reruns.run(None).failed
             self._result.skipped[NOT_REACHED] += 1
             return
@@ -241,7 +241,7 @@ class Explorer:
 
     def _recurs(self, point: Point, verdict: Verdict) -> bool:
         runs = (self._reruns.run(point) for _ in range(CONFIRMATIONS))
-        failed = (each for each in runs if each.failed and each.trial.target is not None)
+        failed = (each for each in runs if each.failed and each.trial.has_fired)
         verdicts = (decide(self._evidence(each).facts()) for each in failed)
         return any(each in {verdict, Verdict.PROBLEM, Verdict.TOO_EARLY} for each in verdicts)
 

@@ -69,7 +69,7 @@ class Reruns:
         *earlier, last = (moment * point.job_seconds for moment in KILL_MOMENTS)
         for delay in earlier:
             run = self._run_once(point, variant, delay)
-            if run.failed or run.trial.target is None or run.trial.has_extra_deliveries():
+            if run.failed or not run.trial.has_fired or run.trial.has_extra_deliveries():
                 return run
         return self._run_once(point, variant, last)
 

@@ -75,6 +75,8 @@ class EndState:
 class _AtTarget(Trigger):
     """A trigger that fires at the event which its trial has selected."""
 
+    is_explored = True
+
     def __init__(self, trial: Trial, point: Point) -> None:
         super().__init__(point.failure.kind, Filters(), remaining=1, text=f"explore({point})")
         self._trial, self._point = trial, point
@@ -136,6 +138,7 @@ class Trial:
         """The threads and child processes that cannot belong to the application."""
         self.reconnected: set[Origin] = set()
         """The origins of the connections that were opened after the fault."""
+        self._has_restarted = False
         self.losses = RestartLosses()
         self.returning: Returning | None = None
         self._earlier_errors: list[SentError] = []
@@ -200,8 +203,9 @@ class Trial:
 
     def begin(self) -> None:
         """Start counting events, because the fixtures are set up and the test function starts."""
-        for broker in list(self.applications):
+        for broker, before in list(self._fault_counts.items()):
             broker._activity.read_pending()
+            self._fault_counts[broker] = min(before, broker.faults.count)  # `empty` resets it
         self.is_active = self._has_begun = True
 
     def deactivate(self) -> None:
@@ -361,6 +365,13 @@ class Trial:
         application.broker.faults.clients.supervisor.restarts_consumers = self.options.supervised
 
     @property
+    def has_fired(self) -> bool:
+        """Whether the failure has taken effect. Its event may occur without that."""
+        if self.target is None or self.point is None:
+            return False
+        return self._has_restarted if self.point.failure.is_restart else bool(self.target.actions)
+
+    @property
     def target_message(self) -> Message:
         """The message of the event at which the failure was injected, as it was published."""
         case = self.target
@@ -401,6 +412,7 @@ class Trial:
         with application.broker._model.lock:
             if self.returning is not None:
                 self.returning.dropped.update(application.connections())
+            self._has_restarted = True
             is_clean = self.point is None or self.point.is_clean_restart
             self.losses = application.restart(self.publishes.cases, is_clean)
             self.publishes.lost.update(self.losses.messages)

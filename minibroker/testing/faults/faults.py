@@ -317,7 +317,8 @@ class Faults:
     def clear(self, vhost: str | None = None) -> None:
         """Remove all faults, send delayed confirms and unblock publishers.
 
-        `happened` is not cleared, and half-open sockets stay half-open.
+        `happened` is not cleared, and half-open sockets stay half-open. During fault exploration,
+        the explored fault is kept.
 
         Args:
             vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
@@ -329,7 +330,9 @@ class Faults:
             others = self._other_vhosts(vhost)
             self.after_handler.finish_all(except_vhosts=others)
             for faults in self.at.values():
-                faults[:] = [each for each in faults if _vhost_of(each) in others]
+                faults[:] = [
+                    it for it in faults if it.trigger.is_explored or _vhost_of(it) in others
+                ]
             self._refusals.clear()
             self.copies = {each for each in self.copies if each[0].vhost.name in others}
             self.clients.split = None

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import TypeAlias
+from typing import ClassVar, TypeAlias
 
 from ...common.advice import closest_match
 from ...model.connection import Connection
@@ -117,6 +117,8 @@ class Trigger:
     """The filter mismatches of other events, collected until the first match."""
     text: str = ""
     """The call that created the trigger, such as `after(publish=3)`."""
+    is_explored: ClassVar[bool] = False
+    """Whether the fault belongs to an exploration, so that the test cannot list or remove it."""
 
     @property
     def is_due(self) -> bool:
