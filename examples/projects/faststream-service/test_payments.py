@@ -5,7 +5,7 @@ import pytest_asyncio
 from minibroker.testing import TestBroker
 from minibroker_client import Connection
 
-from payments import Order, declare, make_broker
+from payments import ATTEMPTS, Order, declare, make_broker
 
 ORDER = {"id": 7, "amount": 30}
 
@@ -44,11 +44,19 @@ def place_order(broker_connection: Connection) -> PlaceOrder:
     return lambda: producer.publish(ORDER, exchange="shop", routing_key="order.placed")
 
 
+async def wait_for_retries(broker: TestBroker) -> None:
+    """Let every attempt take place, because a broker fault can cause a further one."""
+    for _ in range(ATTEMPTS):
+        await broker.settle_async()
+        broker.clock.advance("10m")
+    await broker.settle_async()
+
+
 async def test_order_is_charged_and_an_event_is_published(
     broker: TestBroker, place_order: PlaceOrder, bank: Bank
 ) -> None:
     place_order()
-    await broker.settle_async()
+    await wait_for_retries(broker)
     assert bank.charged == {7}
     broker.assert_published("shop", "order.paid", {"order": 7}, times=1)
 
@@ -64,6 +72,8 @@ async def test_payment_is_retried_after_ten_minutes(
     broker.clock.advance("10m")
     await broker.settle_async()
     assert bank.charged == {7}
+    await wait_for_retries(broker)
+    broker.assert_published("shop", "order.paid", {"order": 7}, times=1)
 
 
 async def test_order_is_parked_after_three_attempts(
@@ -71,9 +81,6 @@ async def test_order_is_parked_after_three_attempts(
 ) -> None:
     bank.reachable = False
     place_order()
-    for _ in range(2):
-        await broker.settle_async()
-        broker.clock.advance("10m")
-    await broker.settle_async()
+    await wait_for_retries(broker)
     broker.assert_queue("payments.failed", bodies=[ORDER])
     assert not bank.charged

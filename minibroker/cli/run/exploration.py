@@ -19,10 +19,11 @@ from ...container.setup.option_values import concealed
 from ...container.setup.run_broker import report, serve_options
 from ...node.option_table import OPTIONS, OptionError
 from ...testing.explore.baseline import Baseline, open_baseline
-from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
+from ...testing.explore.explorer import Explorer
 from ...testing.explore.findings import COMMAND
 from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.proof import SETTLE_REQUEST, add_unproven
+from ...testing.explore.reasons import ALL_SKIPPED, OWN_FAULTS
 from ...testing.explore.result import Exploration
 from ...testing.explore.summary import Summary, to_record
 from ...testing.explore.trial import Trial
@@ -112,8 +113,9 @@ def _without_password(option: str) -> str:
 
 
 def _command_for(given: Mapping[str, Any], line: Sequence[str], case: str) -> str:
-    """Return the command that explores one case."""
-    words = ["minibroker", "run", *map(_without_password, serve_options(given)), "--case", case]
+    """Return the command that explores one case, or all cases for ""."""
+    words = ["minibroker", "run", *map(_without_password, serve_options(given))]
+    words += ["--case", case] if case else ["--explore"]
     words += setup_options.to_words({**given, "init": [*map(concealed, given["init"])]})
     for name in ("reset", "explore_option"):
         values = given[name] if isinstance(given[name], list) else filter(None, [given[name]])

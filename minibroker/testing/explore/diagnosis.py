@@ -19,6 +19,13 @@ REORDERED = (
 )
 NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
 CALLER_ERROR = "error in the caller"
+BACKGROUND_TASK = (
+    ". A test client also raises the error of a background task, which a real client never receives"
+)
+NOT_REPLACED = (
+    ". The application has not connected again: if it keeps its connection, check that it "
+    "reconnects for its next publish"
+)
 
 
 def _supervised(evidence: Evidence) -> str:
@@ -163,20 +170,19 @@ def explain_caller_error(evidence: Evidence) -> Cause:
     """Describe a failure that the application has reported to its caller."""
     is_publish = evidence.point.failure.kind == "publish"
     advice = "publish again" if is_publish else "reconnect and try again"
-    text = (
-        "the test failed elsewhere than for a silent loss, so the application has noticed the "
-        "failed publish: check below that its caller gets an error, or publish again"
-    )
     if evidence.caller_error is not None:
         text = (
-            f"the application raised {type(evidence.raised).__name__} to its caller, so this is "
-            f"not a silent loss: check that callers handle it, or {advice}"
+            f"the application raised {type(evidence.raised).__name__} to its caller: check that "
+            f"callers handle it, or {advice}{BACKGROUND_TASK * evidence.is_from_asgi}"
         )
-    trial, application = evidence.trial, evidence.application
-    lost = set(map(application.origin_of, trial.returning.dropped if trial.returning else ()))
-    if any(each.process for each in lost - trial.reconnected):
-        text += ". The application has not connected again: check that it does for its next publish"
-    return Cause(CALLER_ERROR, evidence.place, text)
+    else:
+        difference = "has other output" if evidence.is_command else "failed on another line"
+        text = (
+            f"the test {difference} than for a silent loss, but a log line can have that effect: "
+            f"check that the application's caller gets an error, or {advice}"
+            f"{BACKGROUND_TASK * evidence.is_command}"
+        )
+    return Cause(CALLER_ERROR, evidence.place, text + NOT_REPLACED * evidence.is_disconnected)
 
 
 # -- lost messages

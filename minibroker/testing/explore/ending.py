@@ -29,11 +29,15 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         needs_time: Whether to wait for the consumers' backlog, to see if the test was too quick.
         pause: Sleeps, and lets the test's event loop run in the meantime.
     """
+    is_fault_late = trial.target is None
     _record_remaining_work(trial)
     for broker in [each for each in trial.applications if not each.closed]:
         pause(0)
         broker.settler.catch_up()
     trial.deactivate()
+    trial.end.had_pending_duplicate = _has_duplicate(trial) and (
+        is_fault_late or trial.end.had_backlog
+    )
     if (application := trial.application) is None or application.broker.closed:
         return
     _record_rejections(trial, application)  # a handler may fail once its test is over
@@ -63,6 +67,12 @@ def _record_remaining_work(trial: Trial) -> None:
         )
         end.was_unfinished = end.had_backlog and trial.returning.is_any_away()
         end.was_unpublished = trial.is_unpublished()
+
+
+def _has_duplicate(trial: Trial) -> bool:
+    """Return whether the fault has discarded an ack, or has caused a second publish."""
+    is_ack_lost = trial.target is not None and trial.target.kind == "ack" and trial.target.dropped
+    return is_ack_lost or bool(trial.publishes.duplicates)
 
 
 def _may_exit(trial: Trial) -> bool:

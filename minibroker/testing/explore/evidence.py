@@ -25,6 +25,7 @@ from .trial import Trial, Variant
 from .verdict import Facts
 
 EARLY_ACK = "ack before the work"
+ASGI_ARGUMENTS = frozenset({"scope", "receive", "send"})
 
 
 class CallerError(Enum):
@@ -283,6 +284,19 @@ class Evidence:
         )
         is_more = traffic.repeats.total() > self.reference.traffic.repeats.total()
         return traffic.repeated if is_more and not is_timeout else {}
+
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether a part of the application has lost a connection, and has not opened another."""
+        trial, origin_of = self.trial, self.application.origin_of
+        lost = map(origin_of, trial.returning.dropped if trial.returning else ())
+        return not {each.party for each in lost} <= {each.party for each in trial.reconnected}
+
+    @property
+    def is_from_asgi(self) -> bool:
+        """Whether the test's exception has passed through an ASGI application."""
+        frames = traceback.walk_tb(None if self.raised is None else self.raised.__traceback__)
+        return any(ASGI_ARGUMENTS.issubset(each.f_code.co_varnames) for each, _ in frames)
 
     @property
     def is_celery_task(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import cache, partial
 
 from ...processes.group import CAN_FIND_CHILDREN
-from . import proof
+from . import proof, reasons
 from .control import CONTROL
 from .diagnosis import diagnose, explain_caller_error
 from .evidence import Cause, Evidence, Run
@@ -19,55 +19,12 @@ from .verdict import Verdict, decide
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
-
-SIMILAR = "similar to an explored point"
-EXCLUDED = "excluded"
-CONTROL_TRAFFIC = (
-    "excluded, because Celery's control messages and direct replies may be lost by design"
-)
-IN_FIXTURE = "the event occurs in a fixture or at start-up, and faults apply only during the test"
-OUTLIVES_TEST = (
-    "the connection outlives the test, and may be the test's own or is spared by an option; to "
-    "explore it, set shared_connections=True"
-)
 NO_RECOVERY = (
     "a connection that outlives the test was never replaced, so this test and later ones now fail "
     "even without a fault: connect again after a lost connection. Until then, set "
     "shared_connections=False"
 )
-CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
-NO_CHILDREN = "on Windows, child processes cannot be killed separately"
-MISSED_JOB = (
-    "no message was delivered again after the kill, so it may have missed the job: let the job "
-    "take longer, such as 0.2 seconds"
-)
-SURVIVED_CRASH = "the crash could not end the work of {}"
-NO_ACK = (
-    "the test ended before the consumer's ack, so a lost ack and a crash were not explored: call "
-    "settle before the assertions"
-)
-NOT_REACHED = "the event did not occur in the rerun, or the fault did not take effect"
-UNDECIDED = {
-    Verdict.TOO_EARLY: (
-        "the test failed before the application had recovered, so it does not wait long enough"
-    ),
-    Verdict.DELAYED: (
-        "the test failed while the application was delaying a message after the fault, so it may "
-        "not advance the clock far enough"
-    ),
-    Verdict.NOT_RESTARTABLE: (
-        "the consumer could not be started again: run it with broker_consumer, as a function that "
-        "can be called a second time"
-    ),
-}
-NOT_REPRODUCED = "the test failed once, but not again"
-BROKEN_BY_FAULT = "an earlier fault has left state behind that fails the test"
-OWN_FAULTS = "it injects faults of its own"
-ALL_SKIPPED = "all of its points were skipped"
-NOT_REPEATABLE = (
-    "it fails when it runs a second time without a fault, so its fixtures or the application keep "
-    "state between runs"
-)
+INCONCLUSIVE = {Verdict.DELAYED: reasons.DELAYED, Verdict.NOT_RESTARTABLE: reasons.NOT_RESTARTABLE}
 
 
 class Explorer:
@@ -116,7 +73,10 @@ class Explorer:
         """Rerun the test with each failure. Return whether there was any."""
         result = self._result
         groups = self._similar_points()
-        result.skipped[NO_ACK] += len(self._unacked_places())
+        for place in sorted(self._unacked_places()):
+            result.skipped[reasons.NO_ACK] += 1
+            if only is None and not self._options.excludes_fault("lose-ack"):
+                self._prover.leave_undecided(reasons.NO_ACK, place, "")
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
@@ -126,7 +86,7 @@ class Explorer:
             result.open_cases += map(str, ends)
             for point in ends:
                 self._explore_point(point)
-            result.skipped[SIMILAR] += len(group) - len(ends)
+            result.skipped[reasons.SIMILAR] += len(group) - len(ends)
         return bool(groups)
 
     def _similar_points(self) -> list[list[Point]]:
@@ -153,14 +113,14 @@ class Explorer:
 
     def _why_omitted(self, event: Event, failure: Failure) -> str:
         if event.is_excluded or self._options.excludes_fault(failure.name):
-            return CONTROL_TRAFFIC if event.is_control else EXCLUDED
+            return reasons.CONTROL_TRAFFIC if event.is_control else reasons.EXCLUDED
         if event.in_fixture:
-            return IN_FIXTURE
+            return reasons.IN_FIXTURE
         if event.outlives_test:
-            return OUTLIVES_TEST
+            return reasons.OUTLIVES_TEST
         if failure.name == CRASH_CHILDREN and not CAN_FIND_CHILDREN:
-            return NO_CHILDREN
-        return CANNOT_CRASH if failure.is_crash and not event.can_crash else ""
+            return reasons.NO_CHILDREN
+        return reasons.CANNOT_CRASH if failure.is_crash and not event.can_crash else ""
 
     def _select(self, groups: list[list[Point]], case: str) -> list[Point]:
         """Return the named point. A name may be constant within a process, but not across them."""
@@ -175,13 +135,13 @@ class Explorer:
     def _explore_point(self, point: Point) -> None:
         """Rerun the test with one failure."""
         if self._reruns.is_broken:
-            self._result.skipped[BROKEN_BY_FAULT] += 1
+            self._result.skipped[reasons.BROKEN_BY_FAULT] += 1
             self._prover.doubt(proof.BROKEN, point.place, str(point))
             return
         run = self._reruns.run(point)
         if not run.trial.has_fired:
             self._reruns.is_broken = run.failed and self._reruns.run(None).failed
-            self._result.skipped[NOT_REACHED] += 1
+            self._result.skipped[reasons.NOT_REACHED] += 1
             return
         if run.failed:
             self._on_failure(point, run)
@@ -194,20 +154,22 @@ class Explorer:
         survivors = {} if trial.handoffs is None else trial.handoffs.survivors
         survivor = next((text for it, text in survivors.items() if it not in trial.unrelated), "")
         if survivor and point.failure.name == "crash-after-ack":
-            self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
+            self._result.skipped[reasons.SURVIVED_CRASH.format(survivor)] += 1
         elif point.failure.interrupts_job and not trial.has_extra_deliveries():
-            self._result.skipped[MISSED_JOB] += 1
+            self._result.skipped[reasons.MISSED_JOB] += 1
         else:
             self._result.explored += 1
-            self._result.unfinished += trial.end.was_unfinished
+            is_undecided = trial.end.was_unfinished or trial.end.had_pending_duplicate
+            if is_undecided:
+                self._prover.leave_undecided(reasons.BEFORE_REDELIVERY, point.place, str(point))
             if not trial.end.was_unfinished:
-                self._prover.decided[point] = True
+                self._prover.decided[point] = not is_undecided
 
     def _on_failure(self, point: Point, run: Run) -> None:
         evidence = self._evidence(run)
         verdict = decide(facts := evidence.facts())
-        if verdict in {Verdict.DELAYED, Verdict.NOT_RESTARTABLE}:
-            self._skip_failed(point, UNDECIDED[verdict])
+        if verdict in INCONCLUSIVE:
+            self._skip_failed(point, INCONCLUSIVE[verdict])
             return
         causes = diagnose(evidence) if verdict is Verdict.PROBLEM else []
         if verdict is Verdict.REPORTED:
@@ -218,10 +180,11 @@ class Explorer:
         if is_final and not facts.has_silent_loss:
             findings = []  # the missing recovery explains the failure
         if not (is_final or self._is_certain(evidence, findings) or self._recurs(point, verdict)):
-            self._skip_failed(point, NOT_REPRODUCED)
+            self._skip_failed(point, reasons.NOT_REPRODUCED)
         elif verdict is Verdict.TOO_EARLY:
-            self._skip_failed(point, UNDECIDED[verdict])
-            self._prover.doubt(proof.TOO_EARLY, point.place, str(point))
+            self._skip_failed(point, reasons.TOO_EARLY)
+            if self._options.allow_undecided:  # otherwise it is a finding already
+                self._prover.doubt(proof.TOO_EARLY, point.place, str(point))
         else:
             self._prover.decided[point] = False
             self._result.explored += 1
@@ -247,18 +210,14 @@ class Explorer:
 
     def _skip_failed(self, point: Point, reason: str) -> None:
         self._result.skipped[reason] += 1
-        self._result.undecided.append((str(point), reason))
+        self._prover.leave_undecided(reason, point.place, str(point))
 
     def _record(self, run: Run, finding: Finding) -> None:
         result = self._result
-        for known in result.findings:
-            if (known.cause, known.subject) == (finding.cause, finding.subject):
-                known.other_cases.append(finding.case)
-                return
-        self._confirmed.append(finding)
-        result.findings.append(finding)
-        if not any(each is run for each in result.failed_runs):
-            result.failed_runs.append(run)
+        if result.add(finding):
+            self._confirmed.append(finding)
+            if not any(each is run for each in result.failed_runs):
+                result.failed_runs.append(run)
 
     def _repeat_control(self, only: str) -> None:
         controls = self._prover.controls()
@@ -271,7 +230,7 @@ class Explorer:
 
     def _on_unrepeatable(self, failed: Run) -> None:
         result = self._result
-        result.obstacle = NOT_REPEATABLE
+        result.obstacle = reasons.NOT_REPEATABLE
         result.detail = "\n".join([*failed.failures, failed.stacks]).strip()
         cases = {group[0].place: str(group[0]) for group in reversed(self._similar_points())}
         for place, case in (cases | self._prover.controls()).items():

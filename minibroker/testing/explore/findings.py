@@ -15,7 +15,9 @@ from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
 GENERATED_NAME = "generated queue name in"
-UNPROVEN = "unproven"
+UNPROVEN, UNDECIDED = "unproven", "undecided"
+DOUBTS = (UNPROVEN, UNDECIDED)
+"""The causes that are in the tests, and not in the application."""
 COMMAND = "$ "
 """The start of the name of a test that is a whole command, and not one of pytest."""
 WIDTH = 100
@@ -135,7 +137,7 @@ def format_report(title: str, group: list[Finding], max_tests: int | None = None
     first = group[0]
     subjects = ", ".join(dict.fromkeys(each.subject for each in group))
     fault, text = "Fault", "Result" if first.is_note else "Likely cause"
-    if first.cause == UNPROVEN:
+    if first.cause in DOUBTS:
         fault, text = "Reason", "To fix"
     lines = [
         _paragraph(f"{fault}: {first.fault}"),

@@ -29,6 +29,7 @@ class Options:
     shared_connections: bool | None = None
     exactly_once: bool = False
     allow_publish_errors: bool = True
+    allow_undecided: bool = True
     supervised: bool = False
     reconnect_timeout: float = 12.0
     restart_downtime: float = 0.5

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from .control import Control, control_case
 from .failures import Point
-from .findings import UNPROVEN, Finding, subject_of
+from .findings import UNDECIDED, UNPROVEN, Finding, subject_of
 from .reruns import Reruns
 from .result import Exploration
 
@@ -54,7 +54,7 @@ class Prover:
     def __init__(self, reruns: Reruns, result: Exploration) -> None:
         self._reruns, self._result = reruns, result
         self.decided: dict[Point, bool] = {}
-        """The points with a definite result, and whether the test has passed there."""
+        """The points that count as a proof, and whether each is known to be free of problems."""
 
     def controls(self) -> dict[str, str]:
         """Return the case of each place that the application consumes, except for reply queues."""
@@ -98,6 +98,15 @@ class Prover:
         advice = doubt.for_command if self._reruns.is_command else doubt.in_pytest
         found = Finding(UNPROVEN, self._subject(place), "", False, case, doubt.text, advice, [])
         self._result.doubts.append(found)
+
+    def leave_undecided(self, reason: str, place: str, case: str) -> None:
+        """Record a case at which the test's result proves nothing, and fail it if required."""
+        self._result.undecided.append((case, reason))
+        if not self._reruns.reference.options.allow_undecided:
+            settle = SETTLE_REQUEST if self._reruns.is_command else SETTLE_CALL
+            why, _, advice = reason.format(settle).partition(": ")
+            subject = self._subject(place)
+            self._result.add(Finding(UNDECIDED, subject, "", False, case, f"{why}.", advice, []))
 
     def _subject(self, place: str) -> str:
         reference = self._reruns.reference

@@ -17,7 +17,7 @@ from ..formatting import pluralize
 from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
-from .explorer import ALL_SKIPPED, OWN_FAULTS, Explorer
+from .explorer import Explorer
 from .findings import Finding, by_cause, format_report
 from .options import Options, parse_settings
 from .proof import add_unproven
@@ -28,6 +28,7 @@ from .pytest_runs import (
     is_unexpected_pass,
 )
 from .pytest_summary import headline, load_baseline, shorten_failures
+from .reasons import ALL_SKIPPED, OWN_FAULTS
 from .result import Exploration
 from .summary import to_record
 from .trial import Trial
@@ -181,7 +182,8 @@ class ExplorationPlugin:
             failed = [each for run in result.failed_runs for each in run.reports if each.failed]
             parts += [each.longreprtext for each in failed if only]
             call.outcome, call.longrepr = "failed", "\n\n".join([headline(problems), *parts])
-            call.sections = result.failed_runs[0].reports[-1].sections if only else []
+            has_output = only and result.failed_runs
+            call.sections = result.failed_runs[0].reports[-1].sections if has_output else []
 
     def _show_progress(self, item: pytest.Item, text: str) -> None:
         config, now = self._config, monotonic()
@@ -288,7 +290,7 @@ def _command(item: pytest.Item, case: str) -> str:
     overrides = config.getoption("override_ini", None) or ()
     options += [f"-o{each}" for each in overrides if each.startswith("minibroker_")]
     test = str(config.cwd_relative_nodeid(item.nodeid))
-    return shlex.join(["pytest", test, *options, f"{CASE}={case}"])
+    return shlex.join(["pytest", test, *options, f"{CASE}={case}" if case else EXPLORE])
 
 
 # -- JUnit XML

@@ -18,11 +18,9 @@ class Exploration:
     skipped: Counter[str] = field(default_factory=Counter)
     """The number of points that were skipped, by reason."""
     undecided: list[tuple[str, str]] = field(default_factory=list)
-    """The skipped cases at which the test failed, each with the reason why that proves nothing."""
+    """The cases at which the test's result proves nothing, each with its reason."""
     open_cases: list[str] = field(default_factory=list)
     """The cases that are not known to pass, without those between the ends of similar points."""
-    unfinished: int = 0
-    """The explored points at which the test passed before a message was handled again."""
     places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     proven: list[str] = field(default_factory=list)
@@ -42,6 +40,15 @@ class Exploration:
     seconds: float = 0.0
     reconnect_seconds: float = 0.0
     """The part of `seconds` that was spent waiting for consumers which did return."""
+
+    def add(self, finding: Finding) -> bool:
+        """Add a finding, or only its case if its cause is known. Return whether it is new."""
+        for known in self.findings:
+            if (known.cause, known.subject) == (finding.cause, finding.subject):
+                known.other_cases.append(finding.case)
+                return False
+        self.findings.append(finding)
+        return True
 
     @property
     def has_problem(self) -> bool:

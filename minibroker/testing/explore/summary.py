@@ -9,15 +9,12 @@ from typing import Any
 
 from ..formatting import pluralize
 from .baseline import Baseline
-from .findings import UNPROVEN, Finding, by_cause, format_report
+from .findings import DOUBTS, UNPROVEN, Finding, by_cause, format_report
+from .reasons import BEFORE_REDELIVERY
 from .result import Exploration
 
 MAX_LISTED, MAX_AFFECTED = 3, 20
 """The items in a list of the summary, and the tests of a problem, unless it is verbose."""
-UNFINISHED = (
-    "At {}, the test ended before the redelivery, so it could not notice a duplicate. Wait with "
-    "{}, advance the clock past a retry delay, or shorten the consumer's reconnect delay."
-)
 
 
 def to_record(
@@ -26,7 +23,6 @@ def to_record(
     """Return the data for the summary, in types that pytest-xdist can send."""
     copied = (
         "explored",
-        "unfinished",
         "reruns",
         "open_cases",
         "places",
@@ -70,16 +66,19 @@ class Summary:
         """Write one report for each cause, and return the counts of the reports."""
         findings = [it for each in self.records.values() for it in findings_in(each)]
         failing = [each for each in findings if each.is_problem]
-        problems = by_cause(each for each in failing if each.cause != UNPROVEN)
-        unproven = by_cause(each for each in failing if each.cause == UNPROVEN)
+        problems = by_cause(each for each in failing if each.cause not in DOUBTS)
+        doubts = by_cause(each for each in failing if each.cause in DOUBTS)
         notes = by_cause(each for each in findings if each.is_note)
         accepted = by_cause(each for each in findings if each.is_accepted)
         max_affected, max_listed = (None, None) if self.is_verbose else (MAX_AFFECTED, MAX_LISTED)
-        for number, group in enumerate(problems * shows_problems + unproven, 1):
+        for number, group in enumerate(problems * shows_problems + doubts, 1):
             self.line(format_report(f"{number}.", group, max_affected) + "\n")
         for group in notes:
             self.line(format_report("Note:", group, max_listed) + "\n")
-        counts = [f"{pluralize(problems, 'problem') if problems else 'no problem'} found"]
+        undecided = sum(len(each["undecided"]) for each in self.records.values())
+        counts = [f"{pluralize(problems, 'problem')} found"] * bool(problems)
+        counts += [f"{pluralize(undecided, 'point')} undecided"] * bool(undecided)
+        counts = counts or ["no problem found"]
         counts += [f"{len(accepted)} accepted"] * bool(accepted)
         counts += [pluralize(notes, "note")] * bool(notes)
         queues = {each.subject for each in findings if each.cause == UNPROVEN}
@@ -107,8 +106,12 @@ class Summary:
             self.line(f"nothing was explored{why_nothing}", red=True, bold=True)
         for reason, count in skipped.most_common():
             self.line(f"  {count} skipped: {reason}")
-            undecided = (pair for each in records for pair in each["undecided"])
-            self.write_list([f"  {command}" for why, command in undecided if why == reason])
+            self.write_list([f"  {command}" for command in self._undecided_for(reason)])
+
+    def _undecided_for(self, reason: str) -> list[str]:
+        """Return the commands that rerun the cases which are undecided for one reason."""
+        pairs = (pair for each in self.records.values() for pair in each["undecided"])
+        return [command for why, command in pairs if why == reason]
 
     def write_list(self, items: Sequence[str]) -> None:
         """Write the first items of a list, or all of them in a verbose summary."""
@@ -121,8 +124,10 @@ class Summary:
     def write_warnings(self, settle_call: str, checks_patterns: bool = True) -> None:
         """Warn about tests that end too early, and about patterns and cases that match nothing."""
         records = self.records.values()
-        if unfinished := self.total("unfinished"):
-            self.line(UNFINISHED.format(pluralize(unfinished, "point"), settle_call), yellow=True)
+        if commands := self._undecided_for(BEFORE_REDELIVERY):
+            reason = BEFORE_REDELIVERY.format(settle_call)
+            self.line(f"At {pluralize(commands, 'point')}, {reason}.", yellow=True)
+            self.write_list(commands)
         patterns = [
             pair for each in records for pair in each["patterns"].items() if checks_patterns
         ]

@@ -64,6 +64,8 @@ class EndState:
     """Whether the discarded publish had not been repeated when the test function ended."""
     was_unfinished: bool = False
     """Whether a message was still waiting to be handled again when the test function ended."""
+    had_pending_duplicate: bool = False
+    """Whether the fault repeats a message, whose copy had not been settled by that time."""
     inspected: set[str] = field(default_factory=set)
     """The places that the test has queried through the kit."""
     errors: list[SentError] = field(default_factory=list)

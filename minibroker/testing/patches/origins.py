@@ -140,6 +140,14 @@ class Origin(NamedTuple):
         return self.owner or self.process
 
     @property
+    def party(self) -> tuple[str, bool]:
+        """A key for the process, consumer or test code, which is the same in every rerun.
+
+        All other code of the application is one party, whichever of its functions connects.
+        """
+        return self.site if self.supervised or self.is_test else "", bool(self.is_test)
+
+    @property
     def is_crashed(self) -> bool:
         """Whether the code belongs to a consumer that a fault has crashed."""
         return self.owner is not None and self.owner.crashed

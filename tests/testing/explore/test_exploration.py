@@ -634,7 +634,7 @@ class TestUndecided:
                 assert charges == [7]
         """
         result = explore(tests, "--minibroker-case=lose-ack:orders:1")
-        result.stdout.fnmatch_lines(["At 1 point, the test ended before the redelivery*"])
+        result.stdout.fnmatch_lines(["*: 1 point undecided*", "At 1 point, the test ended before*"])
 
 
 @pytest.mark.integration
