@@ -248,6 +248,20 @@ class TestExploration:
         assert ("not connected again" in " ".join(done.stdout.split())) == (fault != "nack")
 
     @full
+    @pytest.mark.parametrize(
+        ("answer", "status", "title"),
+        [("503", 0, "Note: error in the caller"), ("202", 1, "1. dropped in an outage")],
+    )
+    def test_outages_are_explored_on_request(self, run, answer, status, title):
+        port = str(*free_ports(1))
+        app = f"--app={shlex.join([*python(API)[1:], port, answer])}", f"--wait-for=:{port}"
+        options = [*EXPLORE, "--explore", "--explore-option=exclude_faults=['[lnr]*']", *app]
+        done = run(*options, "--explore-option=outages=True", *python(API_TEST), port)
+        assert (done.returncode, done.stdout.partition(" (")[0]) == (status, title), done.stdout
+        assert "Same cause: outage-in-publish:out:1" in done.stdout
+        assert "outage were not explored" in run(*options, *python(API_TEST), port).stdout
+
+    @full
     def test_a_test_that_waits_forever_is_ended(self, run):
         options = "--case=crash-after-ack:orders:1", "--explore-option=rerun_timeout=8"
         done = run(*EXPLORE, *options, service("early-ack"), *python(TEST), "--wait")

@@ -24,7 +24,7 @@ filterwarnings =
     error
     ignore:BlockingConnection is deprecated:DeprecationWarning
 """
-PER_RUN_MODULES = ("conftest", "test_")
+PER_RUN_MODULES = ("conftest", "test_", "app_")
 """Name prefixes of the modules that belong to a single nested run."""
 
 

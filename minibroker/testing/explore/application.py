@@ -156,6 +156,7 @@ class Application:
             place,
             number,
             site=self.origin_of(case.connection).site,
+            party=self.origin_of(case.connection).party,
             is_excluded=is_excluded,
             is_control=all(map(is_control_traffic, case.queues or (case.exchange,))),
             in_fixture=not number,

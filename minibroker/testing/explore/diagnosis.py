@@ -19,6 +19,11 @@ REORDERED = (
 )
 NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
 CALLER_ERROR = "error in the caller"
+DROPPED_IN_OUTAGE = (
+    "was not published, and the test saw no error: report the failure to the caller, or keep the "
+    "message and send it later. If the application does either, let the test assert the caller's "
+    "result first, or wait for the message with within="
+)
 BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
 )
@@ -326,7 +331,7 @@ def _interrupted_job(evidence: Evidence) -> Cause | None:
     return evidence.of_consumer(NOT_IDEMPOTENT, evidence.place, text)
 
 
-def _ignored_nack(evidence: Evidence) -> Cause | None:
+def _abandoned_publish(evidence: Evidence) -> Cause | None:
     if not evidence.is_unpublished or evidence.retried:
         return None
     text = (
@@ -334,7 +339,10 @@ def _ignored_nack(evidence: Evidence) -> Cause | None:
         "and retry after a nack or a lost connection, or report the failure to the caller. If the "
         "application does report it, let the test assert that result first, on a line of its own"
     )
-    return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
+    name = "ignored nack" if evidence.fault == "nack" else "no retry"
+    if evidence.point.failure.is_outage:
+        name, text = "dropped in an outage", f"{evidence.name} {DROPPED_IN_OUTAGE}"
+    return Cause(name, evidence.place, text)
 
 
 def _skipped_publish(evidence: Evidence) -> Cause | None:
@@ -464,7 +472,7 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _left_in_queue,
     _early_ack,
     _interrupted_job,
-    _ignored_nack,
+    _abandoned_publish,
     _skipped_publish,
     _new_message_id,
     _hang,

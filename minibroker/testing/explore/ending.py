@@ -47,7 +47,9 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         while not (trial.is_interrupted or looping_message(trial)) and settler.is_recovering():
             pause(POLL_INTERVAL)
         deadline = Deadline(EXIT_TIMEOUT + trial.options.restart_downtime)
-        while not trial.is_interrupted and _may_exit(trial) and deadline.remaining:
+        while not trial.is_interrupted and deadline.remaining:
+            if not (_may_exit(trial) or (needs_time and _may_publish(trial))):
+                break
             pause(POLL_INTERVAL)
         deadline = Deadline(None if needs_time and not _exited(trial) else 0)
         while not trial.is_interrupted and _is_working(trial) and deadline.remaining:
@@ -82,6 +84,13 @@ def _may_exit(trial: Trial) -> bool:
     with trial.application.broker._model.lock:
         origins = set(map(trial.application.origin_of, trial.returning.dropped)) - trial.reconnected
         return any(each.process and not each.process.has_ended for each in origins)
+
+
+def _may_publish(trial: Trial) -> bool:
+    """Return whether a message is missing after an outage, which a retry may still send."""
+    assert trial.application is not None
+    with trial.application.broker._model.lock:
+        return trial.point is not None and trial.point.failure.is_outage and trial.is_unpublished()
 
 
 def _exited(trial: Trial) -> list[ApplicationProcess]:

@@ -218,7 +218,9 @@ class Evidence:
     @property
     def is_lost_without_confirms(self) -> bool:
         """Whether the fault discarded a publish whose publisher had no way to notice that."""
-        return self.is_unpublished and not (self.event.has_confirms or self.event.in_transaction)
+        event = self.event
+        could_notice = event.has_confirms or event.in_transaction or self.trial.starts_with_outage
+        return self.is_unpublished and not could_notice
 
     @property
     def rejected(self) -> DeadMessage | None:

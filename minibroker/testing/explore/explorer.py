@@ -73,6 +73,11 @@ class Explorer:
         """Rerun the test with each failure. Return whether there was any."""
         result = self._result
         groups = self._similar_points()
+        if only is None and not self._options.outages:
+            omitted = [each for each in groups if each[0].failure.is_outage]
+            groups = [each for each in groups if each not in omitted]
+            result.open_cases += (str(point) for group in omitted for point in group)
+            result.omits_outages = bool(omitted)
         for place in sorted(self._unacked_places()):
             result.skipped[reasons.NO_ACK] += 1
             if only is None and not self._options.excludes_fault("lose-ack"):
@@ -98,7 +103,7 @@ class Explorer:
                     continue
                 point = Point(failure, event.place, event.number, label, event.job_seconds or 0)
                 if reason := self._why_omitted(event, failure):
-                    self._result.skipped[reason] += 1
+                    self._result.skipped[reason] += self._options.outages or not failure.is_outage
                     self._result.open_cases.append(str(point))
                 else:
                     groups.setdefault((number, label), []).append(point)

@@ -11,10 +11,11 @@ from ...common.real_time import monotonic
 from ...model.queues import Entry
 from ..faults.case import Case, Kind
 from ..faults.fault import Fault
-from ..patches.origins import KIT_THREAD, SupervisedProcess
+from ..patches.origins import KIT_THREAD, Party, SupervisedProcess
 from ..waiting.activity import matches_any
 
 CRASH_IN_JOB, CRASH_CHILDREN = "crash-in-job", "crash-children"
+OUTAGE = "outage"
 CONTROL_TRAFFIC = ("*.pidbox", "celeryev", "celeryev.*", "amq.rabbitmq.reply-to*")
 CLEAN_RESTART = " It closed the connections with 320, and then refused new ones for a while."
 ABRUPT_RESTART = " It dropped the connections, and then refused new ones for a while."
@@ -37,6 +38,7 @@ class Event:
     """The position among the events of this kind and place, from 1."""
     site: str = ""
     """The function that has opened the connection."""
+    party: Party = ("", False)
     is_excluded: bool = False
     is_control: bool = False
     """Whether the event is excluded because its message may be lost by design."""
@@ -54,6 +56,8 @@ class Event:
     auto_ack: bool = False
     can_crash: bool = False
     """Whether the client is a consumer that the test kit can start again."""
+    seconds_from_start: float | None = None
+    """For a publish before which an outage can start, the time since that start."""
     job_seconds: float | None = None
     """For a delivery to a process, the time until its ack."""
     has_children: bool = False
@@ -117,6 +121,8 @@ class FailingTrial(Protocol):
 
     def _restart(self) -> None: ...
 
+    def _cut_off(self) -> None: ...
+
 
 class Failure(NamedTuple):
     """A kind of failure that happens in production."""
@@ -142,6 +148,11 @@ class Failure(NamedTuple):
     def is_restart(self) -> bool:
         """Whether the failure restarts the broker."""
         return self.name.startswith("restart")
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether the failure makes the broker unreachable for a publisher."""
+        return self.name.startswith(OUTAGE)
 
     @property
     def disconnects(self) -> bool:
@@ -170,6 +181,20 @@ FAILURES = (
         "The broker nacked {message} for {place}.",
         lambda fault, _: fault.nack(),
         lambda event: event.has_confirms and not event.is_follow_up,
+    ),
+    Failure(
+        OUTAGE,
+        "publish",
+        "The broker became unreachable for a while before {message} was published to {place}.",
+        lambda *_: None,  # no event triggers it; see `outages`
+        lambda event: event.seconds_from_start is not None,
+    ),
+    Failure(
+        "outage-in-publish",
+        "publish",
+        "The broker became unreachable for a while before it had stored {message} for {place}.",
+        lambda fault, trial: fault._lose_publish_in(trial._cut_off),
+        lambda event: event.has_confirms,
     ),
     Failure(
         "lose-delivery",

@@ -71,8 +71,8 @@ def describe(run: Run, cause: Cause, is_note: bool = False) -> Finding:
     trial, case = run.trial, run.trial.target
     assert case is not None
     assert trial.point is not None
-    assert trial.application is not None
-    site = cause.site or trial.application.origin_of(case.connection).site
+    assert trial.target_event is not None
+    site = cause.site or trial.target_event.site
     subject = subject_of(trial, cause.subject, site)
     place = describe_queues(case.queues) or describe_exchange(case.exchange)
     fault = trial.point.describe(name_of(trial.target_message), place)

@@ -30,6 +30,7 @@ class Options:
     exactly_once: bool = False
     allow_publish_errors: bool = True
     allow_undecided: bool = True
+    outages: bool = False
     supervised: bool = False
     reconnect_timeout: float = 12.0
     restart_downtime: float = 0.5

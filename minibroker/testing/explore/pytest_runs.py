@@ -184,6 +184,9 @@ class ItemRunner:
             name = vhost.name if isinstance(vhost, TestVHost) else "" if has_own_broker else None
             trial.applications[shared].vhost = name
         trial.begin()
+        if trial.application is not None:  # an outage has started, which clients must notice
+            trial.application.broker.settler.catch_up()
+            self._pause(0)
         with self.phase():
             yield
 

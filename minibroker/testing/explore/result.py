@@ -21,6 +21,8 @@ class Exploration:
     """The cases at which the test's result proves nothing, each with its reason."""
     open_cases: list[str] = field(default_factory=list)
     """The cases that are not known to pass, without those between the ends of similar points."""
+    omits_outages: bool = False
+    """Whether `outages=True` would explore further points."""
     places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     proven: list[str] = field(default_factory=list)

@@ -15,6 +15,7 @@ from .result import Exploration
 
 MAX_LISTED, MAX_AFFECTED = 3, 20
 """The items in a list of the summary, and the tests of a problem, unless it is verbose."""
+NO_OUTAGES = "publishes during an outage were not explored: set the option outages=True"
 
 
 def to_record(
@@ -24,6 +25,7 @@ def to_record(
     copied = (
         "explored",
         "reruns",
+        "omits_outages",
         "open_cases",
         "places",
         "proven",
@@ -122,12 +124,14 @@ class Summary:
             self.line(f"  ... and {len(items) - len(shown)} more; -v lists all")
 
     def write_warnings(self, settle_call: str, checks_patterns: bool = True) -> None:
-        """Warn about tests that end too early, and about patterns and cases that match nothing."""
+        """Name the gaps of the exploration, and the patterns and cases that match nothing."""
         records = self.records.values()
         if commands := self._undecided_for(BEFORE_REDELIVERY):
             reason = BEFORE_REDELIVERY.format(settle_call)
             self.line(f"At {pluralize(commands, 'point')}, {reason}.", yellow=True)
             self.write_list(commands)
+        if self.total("omits_outages"):
+            self.line(NO_OUTAGES)
         patterns = [
             pair for each in records for pair in each["patterns"].items() if checks_patterns
         ]

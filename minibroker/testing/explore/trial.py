@@ -24,8 +24,9 @@ from ..watching import SentError
 from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
 from .application import Application, RestartLosses
 from .control import Control
-from .failures import Event, Jobs, Point
+from .failures import OUTAGE, Event, Jobs, Point
 from .options import Options
+from .outages import FirstPublishes, cut_off
 from .places import Places
 from .publishes import Publishes
 from .returning import Missing, Returning
@@ -122,7 +123,7 @@ class Trial:
         self._counts: Counter[tuple[str, str]] = Counter()
         self.places: Places = Places(None if reference is None else reference.places)
         self.publishes, self.traffic = Publishes(self.places), Traffic()
-        self._jobs = Jobs()
+        self._jobs, self._first_publishes = Jobs(), FirstPublishes(())
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
@@ -140,7 +141,8 @@ class Trial:
         """The threads and child processes that cannot belong to the application."""
         self.reconnected: set[Origin] = set()
         """The origins of the connections that were opened after the fault."""
-        self._has_restarted = False
+        self._has_disrupted = False
+        """Whether a restart or an outage has taken effect."""
         self.losses = RestartLosses()
         self.returning: Returning | None = None
         self._earlier_errors: list[SentError] = []
@@ -167,7 +169,7 @@ class Trial:
             self._earlier_errors += _errors_of(application)
             faults._watchers.append(watch)
             self._undo.append(lambda: faults._watchers.remove(watch))
-            if self.point is not None:
+            if self.point is not None and not self.starts_with_outage:
                 fault = Fault(_AtTarget(self, self.point), faults._tools)
                 if self.variant is Variant.SILENT_LOSS:
                     fault.drop_message()
@@ -208,7 +210,10 @@ class Trial:
         for broker, before in list(self._fault_counts.items()):
             broker._activity.read_pending()
             self._fault_counts[broker] = min(before, broker.faults.count)  # `empty` resets it
+        self._first_publishes = FirstPublishes(self.applications.values())
         self.is_active = self._has_begun = True
+        if self.starts_with_outage:
+            self._prepare_outage()
 
     def deactivate(self) -> None:
         """Stop counting events, because the test function has ended."""
@@ -220,6 +225,48 @@ class Trial:
         """Return the errors that the broker has sent during this run."""
         sent = [] if self.application is None else _errors_of(self.application)
         return [each for each in sent if each not in self._earlier_errors]
+
+    # -- outages
+
+    @property
+    def starts_with_outage(self) -> bool:
+        """Whether the failure precedes its publish, which may therefore never reach the broker."""
+        return self.point is not None and self.point.failure.name == OUTAGE and not self.variant
+
+    def _prepare_outage(self) -> None:
+        """Start the outage now, or when its process is ready. The usual publish is the target."""
+        assert self.point is not None
+        assert self.reference is not None
+        usual = self.reference.application
+        assert usual is not None
+        case, event = self.reference._first_publishes.by_place[self.point.place, self.point.number]
+        origin, newest = usual.origin_of(case.connection), [*self.applications.values()][-1]
+        application = self.applications.get(usual.broker, newest)
+        supervisor = application.broker.faults.clients.supervisor
+
+        def start() -> None:
+            ready = (each._origin.party for each in supervisor.processes if each.ready_time)
+            if self.target is None and (origin.process is None or origin.party in ready):
+                with application.broker._model.lock:
+                    self.application = application
+                    application.used |= application.older - (usual.older - usual.used)
+                    self._on_target(application, case, event)
+                    self._cut_off()
+
+        supervisor.on_ready = start
+        self._undo.append(lambda: setattr(supervisor, "on_ready", lambda: None))
+        start()
+
+    def _cut_off(self) -> None:
+        application, event = self.application, self.target_event
+        assert application is not None
+        assert event is not None
+        assert self.returning is not None
+        delay = event.seconds_from_start if self.starts_with_outage else None
+        with application.broker._model.lock:
+            dropped = cut_off(application, event.party, delay or 0)
+            self.returning.dropped.update(dropped)
+            self._has_disrupted = bool(dropped)
 
     # -- events; called with the broker's lock held
 
@@ -291,12 +338,13 @@ class Trial:
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
             self._jobs.add(case, event, application.origin_of(case.connection).process)
+            self._first_publishes.add(application, case, event)
         elif self.target is None and self._is_target(event, self.point):
             self._on_target(application, case, event)
 
     def _is_target(self, event: Event, point: Point) -> bool:
         is_similar = (event.kind, event.place) == (point.failure.kind, point.place)
-        is_allowed = not (event.is_excluded or event.outlives_test)
+        is_allowed = not (event.is_excluded or event.outlives_test or self.starts_with_outage)
         return is_similar and is_allowed and self._counts[event.kind, event.place] >= point.number
 
     def _note_order(self, application: Application, case: Case, event: Event) -> None:
@@ -361,7 +409,8 @@ class Trial:
         self.handoffs = None if owner is None else owner.handoffs
         end = self.reference.end
         self.returning = Returning(application, end.consumer_counts, end.backlog)
-        if self.point is not None and self.point.failure.disconnects and not self.variant:
+        is_dropped = not (self.variant or self.starts_with_outage)
+        if is_dropped and self.point is not None and self.point.failure.disconnects:
             self.returning.dropped.add(case.connection)
         application.broker.recorder.is_hidden = self._is_hidden
         application.broker.faults.clients.supervisor.restarts_consumers = self.options.supervised
@@ -369,9 +418,12 @@ class Trial:
     @property
     def has_fired(self) -> bool:
         """Whether the failure has taken effect. Its event may occur without that."""
-        if self.target is None or self.point is None:
+        if self.target is None or self.point is None or self.application is None:
             return False
-        return self._has_restarted if self.point.failure.is_restart else bool(self.target.actions)
+        if self.starts_with_outage:
+            last_refusal = self.application.broker.faults._downtime.last_refusal
+            return self._has_disrupted or last_refusal >= self.target_time
+        return self._has_disrupted if self.point.failure.is_restart else bool(self.target.actions)
 
     @property
     def target_message(self) -> Message:
@@ -395,7 +447,8 @@ class Trial:
         stored, expected = (
             it.publishes.counts()[self.point.place] for it in (self, self.reference)
         )
-        return self.point.failure.name in {"lose-publish", "nack"} and stored < expected
+        failure = self.point.failure
+        return (failure.name in {"lose-publish", "nack"} or failure.is_outage) and stored < expected
 
     def is_duplicate(self, view: MessageView) -> bool:
         """Return whether a message is a copy that the fault explains, or its dead letter."""
@@ -414,7 +467,7 @@ class Trial:
         with application.broker._model.lock:
             if self.returning is not None:
                 self.returning.dropped.update(application.connections())
-            self._has_restarted = True
+            self._has_disrupted = True
             is_clean = self.point is None or self.point.is_clean_restart
             self.losses = application.restart(self.publishes.cases, is_clean)
             self.publishes.lost.update(self.losses.messages)

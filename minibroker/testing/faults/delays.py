@@ -13,7 +13,7 @@ from ...model.flow_control import DISK, MEMORY
 from ...model.naming import describe_channel
 from ...model.timers import Timer
 from ...model.vhost import VHost
-from ..patches.origins import Origin
+from ..patches.origins import Origin, Party
 
 
 class DelayedConfirms:
@@ -108,6 +108,8 @@ class Downtime:
         self._own_ends: dict[Origin, float | None] = {}
         self._spared: Collection[Origin] = ()
         self._included: Collection[Origin] = ()
+        self._party: Party | None = None
+        self._earliest_start = 0.0
         self.last_refusal = 0.0
         """The `monotonic` time at which a connection was last refused."""
 
@@ -130,20 +132,38 @@ class Downtime:
         self._included, self._spared = closed, spared
         self._seconds, self._end = seconds, monotonic() + seconds
 
+    def begin_for(self, party: Party, seconds: float, earliest_start: float) -> None:
+        """Start refusing the connections of one party only.
+
+        Args:
+            party: The party.
+            seconds: The length of the downtime, from the party's first attempt to connect.
+            earliest_start: The `monotonic` time from which it counts if that attempt is earlier.
+        """
+        self._party, self._seconds, self._earliest_start = party, seconds, earliest_start
+
     def end(self) -> None:
         """Accept all connections again."""
-        self._end, self._own_ends = 0.0, {}
+        self._end, self._own_ends, self._party = 0.0, {}, None
 
     def refuses(self, origin: Origin) -> bool:
         """Return whether an attempt to connect fails now."""
-        if origin not in self._included and (origin.is_test or origin in self._spared):
-            return False
-        now, ends = monotonic(), self._own_ends
-        if (end := ends.get(origin, self._end)) is None:
-            end = ends[origin] = now + self._seconds
-        if now < end:
+        now = monotonic()
+        if is_refused := now < self._end_for(origin, now):
             self.last_refusal = now
-        return now < end
+        return is_refused
+
+    def _end_for(self, origin: Origin, now: float) -> float:
+        if self._party is not None:
+            if origin.party != self._party:
+                return 0.0
+            self._end = self._end or max(now, self._earliest_start) + self._seconds
+            return self._end
+        if origin not in self._included and (origin.is_test or origin in self._spared):
+            return 0.0
+        if (end := self._own_ends.get(origin, self._end)) is None:
+            end = self._own_ends[origin] = now + self._seconds
+        return end
 
     def reasons(self) -> list[str]:
         """Describe the downtime while it lasts for clients other than disconnected consumers."""

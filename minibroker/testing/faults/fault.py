@@ -329,6 +329,11 @@ class Fault:
         action = Action("restart()", _withhold_delivery, later=lambda _: restart())
         return self._add_action(action, CONNECTION_KINDS)
 
+    def _lose_publish_in(self, outage: Callable[[], None]) -> Fault:
+        """Discard a publish, and start an outage before the publisher can connect again."""
+        action = Action("outage()", later=lambda _: outage())
+        return self._add_action(action, ("publish",)).lose_publish()
+
     def crash_consumer(self) -> Fault:
         """Crash a consumer of `broker_consumer` or `broker_process` at its ack, and restart it.
 

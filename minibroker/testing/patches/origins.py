@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
 from types import FrameType
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from .installer import Function, Patch, install, release, uvloop_class
@@ -25,6 +25,7 @@ KIT_THREAD = "minibroker-fault"
 """The name of the threads that apply faults."""
 BROKER_THREADS = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
 """The names of the broker's own threads, which only react to other threads."""
+Party: TypeAlias = tuple[str, bool]
 
 
 class ConsumerCrashed(SystemExit):
@@ -83,6 +84,7 @@ class SupervisedProcess(Supervised, Protocol):
     """An application in processes of its own: a `processes.supervised.ApplicationProcess`."""
 
     start_up_seconds: float
+    ready_time: float | None
 
     def _may_have_children(self) -> bool: ...
 
@@ -140,7 +142,7 @@ class Origin(NamedTuple):
         return self.owner or self.process
 
     @property
-    def party(self) -> tuple[str, bool]:
+    def party(self) -> Party:
         """A key for the process, consumer or test code, which is the same in every rerun.
 
         All other code of the application is one party, whichever of its functions connects.

@@ -30,6 +30,8 @@ class Supervisor:
     processes: list[ApplicationProcess] = field(default_factory=list)
     restarts_consumers: bool = False
     """Whether a process or a background consumer that exits is started again."""
+    on_ready: Callable[[], object] = lambda: None
+    """Called when a process that the test has started is ready."""
 
 
 class ApplicationProcess:
@@ -60,6 +62,8 @@ class ApplicationProcess:
         """The exit status, if the application has exited by itself and is not started again."""
         self.is_stopped = False
         self.start_up_seconds = 0.0
+        self.ready_time: float | None = None
+        """The `monotonic` time at which the application has become ready."""
 
     # -- for tests
 
@@ -149,7 +153,9 @@ class ApplicationProcess:
             group = self._launch()
         if self._readiness is not None:
             self._readiness.wait(group, self._subscriptions)
-        self._is_exit_expected, self.start_up_seconds = False, monotonic() - began
+        self._is_exit_expected, self.ready_time = False, monotonic()
+        self.start_up_seconds = self.ready_time - began
+        self._supervisor.on_ready()
 
     def _launch(self) -> ProcessGroup:
         self._is_crashed, self._holders = False, {}
