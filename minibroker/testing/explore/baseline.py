@@ -52,7 +52,7 @@ class Baseline:
         A name may be constant within a process, but not across them. An entry therefore also
         applies in the tests that it lists if its subject no longer occurs there.
         """
-        same = [each for each in self.entries if each.cause == finding.cause]
+        same = [each for each in self.entries if each.cause in {finding.cause, finding.alias}]
         named = (each for each in same if not each.subject.startswith(GENERATED_NAME))
         renamed = (it for it in named if finding.test in it.tests and it.subject not in places)
         former = (

@@ -19,6 +19,7 @@ REORDERED = (
 )
 NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
 CALLER_ERROR = "error in the caller"
+WAITS_LONGER = "If the application is only waiting for its next attempt, raise rerun_timeout"
 DROPPED_IN_OUTAGE = (
     "was not published, and the test saw no error: report the failure to the caller, or keep the "
     "message and send it later. If the application does either, let the test assert the caller's "
@@ -342,6 +343,12 @@ def _abandoned_publish(evidence: Evidence) -> Cause | None:
     name = "ignored nack" if evidence.fault == "nack" else "no retry"
     if evidence.point.failure.is_outage:
         name, text = "dropped in an outage", f"{evidence.name} {DROPPED_IN_OUTAGE}"
+    if evidence.has_timed_out:
+        text = (
+            f"the test was still waiting at the deadline, and {evidence.name} had not been "
+            f"published again: check that the application retries a failed publish. {WAITS_LONGER}"
+        )
+        return Cause("hang", evidence.place, text, alias=name)
     return Cause(name, evidence.place, text)
 
 
@@ -443,14 +450,15 @@ def _unanswered_call(evidence: Evidence) -> Cause | None:
         return None
     text = (
         "an RPC call kept waiting after its request or its reply was lost: give the call a "
-        "timeout, and fail or repeat the pending calls when the connection is lost"
+        "timeout, and fail or repeat the pending calls when the connection is lost. If its "
+        "timeout is longer than the rerun's, raise rerun_timeout"
     )
     return Cause("unanswered call", evidence.place, text, site=evidence.trial.traffic.caller_site)
 
 
 def _hang(evidence: Evidence) -> Cause | None:
     stacks = ": the stacks show the call that still waits" * (not evidence.is_command)
-    text = f"the test did not finish{stacks} after the fault"
+    text = f"the test did not finish after the fault{stacks}. {WAITS_LONGER}"
     return Cause("hang", evidence.place, text) if evidence.has_timed_out else None
 
 

@@ -19,7 +19,8 @@ from .verdict import Verdict, decide
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
-NO_RECOVERY = (
+NO_RECOVERY = "no recovery"
+NOT_REPLACED = (
     "a connection that outlives the test was never replaced, so this test and later ones now fail "
     "even without a fault: connect again after a lost connection. Until then, set "
     "shared_connections=False"
@@ -153,7 +154,7 @@ class Explorer:
         else:
             self._on_pass(point, run.trial)
         if not self._reruns.recover():
-            self._record(run, describe(run, Cause("no recovery", point.place, NO_RECOVERY)))
+            self._record(run, describe(run, Cause(NO_RECOVERY, point.place, NOT_REPLACED)))
 
     def _on_pass(self, point: Point, trial: Trial) -> None:
         survivors = {} if trial.handoffs is None else trial.handoffs.survivors

@@ -45,6 +45,8 @@ class Finding:
     command: str = ""
     is_accepted: bool = False
     """Whether the baseline file or an `xfail` marker accepts the finding."""
+    alias: str = ""
+    """See `Cause.alias`."""
     former_cause: str = ""
     """The cause under which a baseline of release 0.4.0 may list this case."""
 
@@ -80,6 +82,7 @@ def describe(run: Run, cause: Cause, is_note: bool = False) -> Finding:
     found = Finding(
         cause.name, subject, site, is_note, str(trial.point), fault, cause.text, details
     )
+    found.alias = cause.alias
     if run.caller_error is not None and not trial.options.allow_publish_errors:
         found.former_cause = CALLER_ERROR
     return found

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Generator, Sequence
 from contextlib import nullcontext
 from functools import partial
+from textwrap import indent
 from typing import Any, cast
 
 import pytest
@@ -17,20 +18,27 @@ from ..formatting import pluralize
 from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
-from .explorer import Explorer
+from .explorer import NO_RECOVERY, Explorer
 from .findings import Finding, by_cause, format_report
 from .options import Options, parse_settings
 from .proof import add_unproven
+from .pytest_baseline import (
+    POSTPONED,
+    is_first_pass,
+    load_baseline,
+    run_second_pass,
+    spares_shared_connections,
+)
 from .pytest_runs import (
     ItemRunner,
     collect_garbage,
     garbage_collection_disabled,
     is_unexpected_pass,
 )
-from .pytest_summary import headline, load_baseline, shorten_failures
-from .reasons import ALL_SKIPPED, OWN_FAULTS
+from .pytest_summary import headline, shorten_failures
+from .reasons import ALL_SKIPPED, NEVER_RECOVERS, OUTLIVES_TEST, OWN_FAULTS
 from .result import Exploration
-from .summary import to_record
+from .summary import findings_in, to_record
 from .trial import Trial
 
 MARKER = "broker_explore"
@@ -46,7 +54,7 @@ ONLY_TEST_TRAFFIC = (
 )
 SKIPPED = f"its {MARKER} marker has skip=True"
 ON_REAL_BROKER = "a real broker has no faults"
-INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER)
+INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER, NEVER_RECOVERS)
 """The obstacles that do not fail a test with the marker."""
 AFTER_RERUNS = (
     "Tests in this process were run several times. If this failure occurs only with exploration, "
@@ -96,7 +104,8 @@ class ExplorationPlugin:
         self._config = config
         self._runner: ItemRunner | None = None
         self._records: dict[str, dict[str, Any]] = {}
-        self._has_rerun = False
+        self._has_rerun = self._is_postponing = False
+        self._second_pass_output = ""
         self._confirmed: list[Finding] = []
         self._start = self._last_progress = monotonic()
         try:
@@ -107,6 +116,7 @@ class ExplorationPlugin:
             self._baseline = load_baseline(config)
         except ValueError as error:
             raise pytest.UsageError(str(error)) from None
+        self._spares_shared = spares_shared_connections(config, self._baseline)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(
@@ -141,6 +151,8 @@ class ExplorationPlugin:
 
     def _run_and_explore(self, runner: ItemRunner, options: Options, is_marked: bool) -> list[Any]:
         item, only = runner.item, self._config.getoption(CASE)
+        if self._spares_shared:
+            options.shared_connections = False
         first = runner.run(Trial(options))
         if first.failures or any(each.skipped for each in first.reports):
             return first.reports
@@ -151,6 +163,7 @@ class ExplorationPlugin:
             on_progress = partial(self._show_progress, item)
             explorer = Explorer(first, runner.run, self._confirmed, on_progress)
             result = explorer.explore(only, runner.prepare_reruns(first.trial))
+        self._handle_no_recovery(result)
         if not (result.obstacle or result.explored):
             result.obstacle = result.notice or ALL_SKIPPED
         call = first.reports[1]
@@ -163,6 +176,15 @@ class ExplorationPlugin:
             setattr(call, EXPLORATION, record)
             first.reports[-1].user_properties += properties_of(result)
         return first.reports
+
+    def _handle_no_recovery(self, result: Exploration) -> None:
+        """Account for a connection that has not recovered, now or according to the baseline."""
+        if self._spares_shared and (count := result.skipped.pop(OUTLIVES_TEST, 0)):
+            result.skipped[NEVER_RECOVERS] = count
+            result.obstacle = result.obstacle or ("" if result.explored else NEVER_RECOVERS)
+        if is_first_pass(self._config) and any(it.cause == NO_RECOVERY for it in result.findings):
+            self._is_postponing = True
+            result.doubts.clear()  # the second pass decides them
 
     def _judge(self, item: pytest.Item, result: Exploration, call: Any) -> None:
         """Fail the test if it has a finding that is not accepted."""
@@ -218,8 +240,10 @@ class ExplorationPlugin:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        """Fail a test whose marker is invalid."""
+        """Fail a test whose marker is invalid, and skip one that is left to a second pass."""
         _options_of(item, self._defaults)
+        if self._is_postponing:
+            pytest.skip(POSTPONED)
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
@@ -269,16 +293,24 @@ class ExplorationPlugin:
         self._records |= {each.nodeid: getattr(each, EXPLORATION) for each in reports}
         unproven = add_unproven(self._records)
         add_unproven_cases(config, unproven)
-        is_empty = is_exploring(config) and not any(it["explored"] for it in self._records.values())
+        records = self._records.values()
+        is_useful = any(each["explored"] or each["obstacle"] == NEVER_RECOVERS for each in records)
+        is_empty = is_exploring(config) and not is_useful
         if not session.exitstatus and (is_empty or any(each.is_problem for each in unproven)):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
         if config.getoption(UPDATE_BASELINE):
             self._baseline.update(self._records)
+        causes = (it.cause for each in records for it in findings_in(each))
+        if is_first_pass(config) and NO_RECOVERY in causes:
+            done = run_second_pass(config)
+            session.exitstatus, self._second_pass_output = done.returncode, done.stdout
 
     @pytest.hookimpl(trylast=True)
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         """Name the baseline that was written."""
-        if self._config.getoption(UPDATE_BASELINE) and not _is_dry_run(self._config):
+        if self._second_pass_output:
+            terminalreporter.line(f"{POSTPONED}:\n{indent(self._second_pass_output, '  ')}")
+        elif self._config.getoption(UPDATE_BASELINE) and not _is_dry_run(self._config):
             count = pluralize(self._baseline.entries, "finding")
             terminalreporter.line(f"wrote {count} to {self._baseline.path}")
 

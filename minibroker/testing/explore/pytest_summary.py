@@ -8,10 +8,10 @@ from textwrap import indent
 from typing import Any
 
 from ..formatting import pluralize
-from ..plugin_state import BASELINE, CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
-from .baseline import Baseline, open_baseline
+from ..plugin_state import CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
 from .findings import UNPROVEN, Finding
 from .proof import SETTLE_CALL
+from .pytest_baseline import load_baseline
 from .summary import Summary, findings_in
 
 SLOW_RECONNECTS = 5.0
@@ -22,13 +22,6 @@ RECONNECT_HINT = (
     "interval_start for Kombu and Worker, or CONSUMER_RESTART_DELAY_SECS in dramatiq.worker"
 )
 LOCALHOST_HINT = ". If the tests connect to localhost:5672, add --minibroker-localhost"
-
-
-def load_baseline(config: Any) -> Baseline:
-    """Read the project's baseline, which is empty if there is none. Raises ValueError."""
-    given, configured = config.getoption(BASELINE), config.getini("minibroker_baseline")
-    path = config.invocation_params.dir / given if given else configured
-    return open_baseline(path, config.rootpath, config.getoption(UPDATE_BASELINE), UPDATE_BASELINE)
 
 
 def headline(problems: Sequence[Finding]) -> str:

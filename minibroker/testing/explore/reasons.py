@@ -14,6 +14,10 @@ OUTLIVES_TEST = (
     "the connection outlives the test, and may be the test's own or is spared by an option; to "
     "explore it, set shared_connections=True"
 )
+NEVER_RECOVERS = (
+    "the baseline accepts 'no recovery', so connections that outlive a test are spared; update it "
+    "once the application reconnects"
+)
 CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
 NO_CHILDREN = "on Windows, child processes cannot be killed separately"
 MISSED_JOB = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 
@@ -193,6 +194,39 @@ def test_pooled_connection_gets_faults(explore_suite, pytester, confirms, on_err
     found = re.findall(r"(?m)^\d\. (.*) \(orders\)", result.stdout.str())
     assert (result.ret, found) == (bool(problems), problems)
     assert "no recovery" in problems or re.search("in 2 tests .*, 0 skipped", result.stdout.str())
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("options", [[], ["-pxdist", "-n2"]], ids=["one process", "xdist"])
+def test_update_of_the_baseline_covers_a_connection_that_never_recovers(
+    explore_suite, pytester, options
+):
+    def accepted():
+        findings = json.loads((pytester.path / "minibroker-baseline.json").read_bytes())["findings"]
+        return [(each["cause"], each["subject"]) for each in findings]
+
+    pytester.makepyfile(pool=POOL.format(confirms=True, on_error="raise"))
+    tests = """
+    import pool
+
+    @pytest.mark.parametrize("repeat", range(2))
+    def test_pooled(repeat):
+        pool.send("orders", b"7")
+        assert take("orders") == b"7"
+
+    def test_later_bug():
+        pool.send("orders", b"7"), library.send("mail", b"8")
+        assert (take("orders"), take("mail")) == (b"7", b"8")
+    """
+    assert explore_suite(tests, "--minibroker-update-baseline", *options).ret == 0
+    assert accepted() == [("no confirms", "mail"), ("no recovery", "orders")]
+    result = explore_suite(tests, "--minibroker-explore", *options)
+    assert result.ret == 0
+    result.stdout.fnmatch_lines(["*skipped: the baseline accepts 'no recovery'*"])
+    result.stdout.no_fnmatch_line("fixed;*")
+    pytester.makepyfile(pool=POOL.format(confirms=True, on_error=RETRY))
+    assert explore_suite(tests, "--minibroker-update-baseline", *options).ret == 0
+    assert accepted() == [("no confirms", "mail")]
 
 
 def test_consumer_thread_that_dies_is_found_and_cannot_disturb_later_runs(explore_suite):

@@ -11,6 +11,8 @@ import pytest
 from minibroker.testing.explore import diagnosis
 from minibroker.testing.explore.verdict import Facts, Verdict, decide
 
+from ...support.platforms import requires
+
 pytest_plugins = ["pytester"]
 integration = pytest.mark.integration
 
@@ -241,6 +243,30 @@ def test_accepted_finding_hides_no_other(explore, pytester, second, mode, hidden
     """
     result = explore(tests)
     assert (result.ret, problems_in(result)) == (bool(hidden), hidden)
+
+
+@integration
+@requires("SIGALRM")
+@pytest.mark.parametrize(
+    ("fault", "former"), [("lose-publish", "no retry"), ("nack", "ignored nack")]
+)
+def test_call_that_waits_for_its_retry_is_a_hang_that_released_baselines_accept(
+    explore, pytester, fault, former
+):
+    others = [each for each in ("lose-publish", "lose-confirm", "nack", "restart") if each != fault]
+    tests = f"""
+        import shop
+
+        @pytest.mark.broker_explore(rerun_timeout=0.5, exclude_faults={others})
+        def test_it(broker):
+            shop.try_send(broker, 7) or threading.Event().wait()
+    """
+    text = " ".join(explore(tests).stdout.str().split())
+    assert ("1. hang (orders)" in text, "raise rerun_timeout" in text) == (True, True)
+    assert former not in text
+    entry = {"cause": former, "subject": "orders", "tests": {}}
+    (pytester.path / "minibroker-baseline.json").write_text(json.dumps({"findings": [entry]}))
+    assert explore(tests).ret == 0
 
 
 @integration
