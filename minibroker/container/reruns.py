@@ -124,7 +124,7 @@ class CommandRunner:
                 reason = self._wait(group, run)
             finally:
                 group.stop()
-        status, run.output = group.leader.returncode, command.output()
+        status, trial.end.test_output = group.leader.returncode, command.output()
         self.status, self.failure = shell_status(status), f"{command} {describe_exit(status)}"
         if reason or status:
             output = command.output(FAILURE_LINES)

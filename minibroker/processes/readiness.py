@@ -18,6 +18,7 @@ CONSUMER_QUIET, PUBLISHER_QUIET = 0.1, 2.0
 """Seconds in which an application may add a further consumer, and its first one."""
 NOTICE_AFTER = 8.0
 SHOWN_LINES = 40
+BEFORE_OUTPUT = ". Its output:\n"
 
 
 class NotReady(RuntimeError):
@@ -82,7 +83,7 @@ class Readiness:
 
 def with_output(text: str, output: str) -> str:
     """Return a sentence about a command, followed by the command's output."""
-    return f"{text}. Its output:\n{output}" if output else f"{text}, and wrote no output"
+    return f"{text}{BEFORE_OUTPUT}{output}" if output else f"{text}, and wrote no output"
 
 
 def _not_ready(group: ProcessGroup, text: str) -> NotReady:

@@ -86,7 +86,9 @@ def _conclude(
         each.is_accepted = not each.is_note and (is_known or given["update_baseline"])
     records = {test: to_record(result, options.pattern_use(), command)}
     result.findings += add_unproven(records)
-    summary = Summary(records, lambda text, **_: print(text), is_verbose=True)
+    summary = Summary(
+        records, lambda text, **_: print(text), is_verbose=True, is_full=bool(given["case"])
+    )
     sys.stderr.flush()
     summary.write_counts(summary.write_findings(), "", f" in the test, because {result.obstacle}")
     if result.notice and not result.explored:

@@ -16,7 +16,6 @@ from .trial import Trial
 
 LOOP_REPEATS = 5
 """The number of times that a message must outlast its consumer's channel to show a loop."""
-OUTPUT_LINES = 20
 EXIT_TIMEOUT = 1.0
 """Seconds for a disconnected process to exit. A publisher may reconnect only when it needs to."""
 
@@ -135,7 +134,8 @@ def _record_state(trial: Trial, application: Application) -> None:
     end.consumer_counts, end.backlog = application.consumer_counts(), application.backlog()
     end.parked = application.parked()
     end.inspected = {trial.places.of_key(name) for _, name in inspected}
-    end.outputs = {it: it.output(OUTPUT_LINES, start) for it, start in trial.output_sizes.items()}
+    starts = {each._command: 0 for each in application.processes()} | trial.output_sizes
+    end.outputs = {command: command.output(start=start) for command, start in starts.items()}
     end.exit_statuses = [each._exit_status for each in application.processes()]
     end.exited = _exited(trial)
     end.errors = trial.new_errors()

@@ -51,6 +51,14 @@ class Cause(NamedTuple):
     """Another name under which a baseline accepts the cause, because release 0.5.0 used it."""
 
 
+class Stacks(NamedTuple):
+    """The stacks of the threads and tasks that run the code of the test or the application."""
+
+    text: str = ""
+    innermost: tuple[str, ...] = ()
+    """For each stack, one line about the innermost frame of that code."""
+
+
 @dataclass(slots=True)
 class Run:
     """The result of running a test once."""
@@ -61,14 +69,12 @@ class Run:
     raised: BaseException | None = None
     """The exception of the first phase that failed, if any."""
     caller_error: CallerError | None = None
-    stacks: str = ""
+    stacks: Stacks = field(default_factory=Stacks)
     """The stacks at the moment when the run was interrupted, if it was."""
     has_timed_out: bool = False
     reports: list[Any] = field(default_factory=list)
     is_command: bool = False
     """Whether the test is another program, whose exceptions and stacks are unknown."""
-    output: str = ""
-    """The output of that program."""
 
     @property
     def failed(self) -> bool:
@@ -90,7 +96,8 @@ def _lines_of(error: BaseException | None) -> list[tuple[str, int]]:
     return [(it.f_code.co_filename, line) for it, line in frames if role_of(it) is Role.USER]
 
 
-def _output_lines(output: str) -> set[str]:
+def _output_lines(trial: Trial) -> set[str]:
+    output = trial.end.test_output
     return set(re.sub(r"\d+\.\d+", "", output).splitlines())  # durations may coincide
 
 
@@ -119,7 +126,7 @@ class Evidence:
         self.name = name_of(trial.target_message)
         self.raised, self.caller_error = run.raised, run.caller_error
         self.has_timed_out, self.is_command = run.has_timed_out, run.is_command
-        self.known, self._rerun, self._output = known, rerun, run.output
+        self.known, self._rerun = known, rerun
         self.extra_backlog: Counter[str] = trial.end.backlog - self.reference.end.backlog
         self.is_unpublished = trial.is_unpublished()
 
@@ -175,8 +182,8 @@ class Evidence:
         if not self.is_command:
             return _lines_of(silent.raised) != _lines_of(self.raised)
         # The lines that differ between two runs with the same fault, such as times, are noise.
-        stable = _output_lines(self._output) & _output_lines(self._rerun(None).output)
-        return not silent.failed or not stable <= _output_lines(silent.output)
+        stable = _output_lines(self.trial) & _output_lines(self._rerun(None).trial)
+        return not silent.failed or not stable <= _output_lines(silent.trial)
 
     @property
     def missing_topology(self) -> Lost | None:

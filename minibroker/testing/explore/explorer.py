@@ -237,7 +237,7 @@ class Explorer:
     def _on_unrepeatable(self, failed: Run) -> None:
         result = self._result
         result.obstacle = reasons.NOT_REPEATABLE
-        result.detail = "\n".join([*failed.failures, failed.stacks]).strip()
+        result.detail = "\n".join([*failed.failures, failed.stacks.text]).strip()
         cases = {group[0].place: str(group[0]) for group in reversed(self._similar_points())}
         for place, case in (cases | self._prover.controls()).items():
             self._prover.doubt(proof.UNREPEATABLE, place, case)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from textwrap import fill, indent
+from textwrap import indent, wrap
 
-from ...model.message import Message
 from ...model.naming import describe_exchange, describe_queues
 from ..formatting import pluralize
+from .details import Details, clip
 from .diagnosis import CALLER_ERROR
 from .evidence import Cause, Run, name_of
 from .places import GENERATED, SERVER_NAMED
@@ -21,8 +21,8 @@ DOUBTS = (UNPROVEN, UNDECIDED)
 COMMAND = "$ "
 """The start of the name of a test that is a whole command, and not one of pytest."""
 WIDTH = 100
-MAX_STEPS = 14
-"""Maximum number of steps of a message in a report."""
+EVIDENCE_LINES = 17
+"""The lines for the cause, the fault and the evidence, so that a report fits a screen of 24."""
 
 
 @dataclass(slots=True)
@@ -38,7 +38,10 @@ class Finding:
     case: str
     fault: str
     text: str
-    details: list[str]
+    errors: list[str] = field(default_factory=list)
+    """The lines about the application's last exception."""
+    brief: list[str] = field(default_factory=list)
+    details: list[str] = field(default_factory=list)
     """The history of the messages, the failure of the test, and any output and stacks."""
     other_cases: list[str] = field(default_factory=list)
     test: str = ""
@@ -78,47 +81,13 @@ def describe(run: Run, cause: Cause, is_note: bool = False) -> Finding:
     subject = subject_of(trial, cause.subject, site)
     place = describe_queues(case.queues) or describe_exchange(case.exchange)
     fault = trial.point.describe(name_of(trial.target_message), place)
-    details = list(_details(run, cause, has_history=not is_note))
-    found = Finding(
-        cause.name, subject, site, is_note, str(trial.point), fault, cause.text, details
-    )
-    found.alias = cause.alias
+    found = Finding(cause.name, subject, site, is_note, str(trial.point), fault, cause.text)
+    details = Details(run, cause, has_history=not is_note)
+    found.alias, found.errors, found.details = cause.alias, details.errors(), details.full()
+    found.brief = details.brief(EVIDENCE_LINES - len(_opening(found)))
     if run.caller_error is not None and not trial.options.allow_publish_errors:
         found.former_cause = CALLER_ERROR
     return found
-
-
-def _details(run: Run, cause: Cause, has_history: bool) -> Iterator[str]:
-    own = run.trial.target_message
-    for message in dict.fromkeys([own, cause.message or own]):
-        if has_history and (steps := _history_of(run.trial, message)):
-            yield f"History of {name_of(message)}:"
-            yield from (f"  {step}" for step in steps)
-    if run.failures:
-        yield "The test failed with:"
-        yield from (indent(each, "  ") for each in run.failures)
-    for command, output in run.trial.end.outputs.items():
-        if output:
-            yield f"Output of {command} after the fault:"
-            yield indent(output, "  ")
-    if run.stacks:
-        yield "Stacks when the rerun was ended:"
-        yield indent(run.stacks, "  ")
-
-
-def _history_of(trial: Trial, message: Message) -> list[str]:
-    """Return the steps of a message, one line each, or only those around the fault."""
-    assert trial.application is not None
-    broker = trial.application.broker
-    with broker._model.lock:
-        trail = broker.recorder.find_trail(message)
-        steps = [] if trail is None else [step.text for step in trail.root.all_steps()]
-    if len(steps) > MAX_STEPS:
-        at_fault = next((n for n, text in enumerate(steps) if text.startswith("fault ")), 0)
-        start = min(max(at_fault - MAX_STEPS // 2, 0), len(steps) - MAX_STEPS)
-        before, after = ["..."] * (start > 0), ["..."] * (start + MAX_STEPS < len(steps))
-        return [*before, *steps[start : start + MAX_STEPS], *after]
-    return steps
 
 
 def by_cause(findings: Iterable[Finding]) -> list[list[Finding]]:
@@ -135,30 +104,36 @@ def by_cause(findings: Iterable[Finding]) -> list[list[Finding]]:
     return groups
 
 
-def format_report(title: str, group: list[Finding], max_tests: int | None = None) -> str:
+def _opening(finding: Finding) -> list[str]:
+    """Return the lines with the cause, the application's exception and the fault."""
+    if finding.cause in DOUBTS:
+        return _paragraph(f"Reason: {finding.fault}") + _paragraph(f"To fix: {finding.text}.")
+    text = _paragraph(f"{'Result' if finding.is_note else 'Likely cause'}: {finding.text}.")
+    return [*text, *finding.errors, *_paragraph(f"Fault: {finding.fault}")]
+
+
+def format_report(
+    title: str, group: list[Finding], max_tests: int | None = None, is_full: bool = False
+) -> str:
     """Format the findings of one cause. The first is the example."""
     first = group[0]
     subjects = ", ".join(dict.fromkeys(each.subject for each in group))
-    fault, text = "Fault", "Result" if first.is_note else "Likely cause"
-    if first.cause in DOUBTS:
-        fault, text = "Reason", "To fix"
     lines = [
-        _paragraph(f"{fault}: {first.fault}"),
-        _paragraph(f"{text}: {first.text}."),
-        *([f"Connection opened by: {first.site}"] if first.site else []),
-        *first.details,
+        *_opening(first),
+        *([clip(f"Connection opened by: {first.site}")] if first.site else []),
+        *(first.details if is_full else first.brief),
         f"Rerun: {first.command}",
     ]
     if first.other_cases:
-        lines.append(_paragraph(f"Same cause: {', '.join(first.other_cases)}"))
+        lines += _paragraph(f"Same cause: {', '.join(first.other_cases)}")
     tests = [it for it in dict.fromkeys(each.test for each in group) if not it.startswith(COMMAND)]
     if tests:
         lines += [f"Affects {pluralize(tests, 'test')}:", *(f"  {it}" for it in tests[:max_tests])]
     if max_tests is not None and len(tests) > max_tests:
         lines.append(f"  ... and {len(tests) - max_tests} more; -v lists all")
     body = indent("\n".join(lines), "   ")
-    return f"{_paragraph(f'{title} {first.cause} ({subjects})')}\n{body}"
+    return "\n".join([*_paragraph(f"{title} {first.cause} ({subjects})"), body])
 
 
-def _paragraph(text: str) -> str:
-    return fill(text, WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+def _paragraph(text: str) -> list[str]:
+    return wrap(text, WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)

@@ -96,7 +96,7 @@ class Prover:
     def doubt(self, doubt: Doubt, place: str, case: str) -> None:
         """Record the finding that is reported unless another test decides a case."""
         advice = doubt.for_command if self._reruns.is_command else doubt.in_pytest
-        found = Finding(UNPROVEN, self._subject(place), "", False, case, doubt.text, advice, [])
+        found = Finding(UNPROVEN, self._subject(place), "", False, case, doubt.text, advice)
         self._result.doubts.append(found)
 
     def leave_undecided(self, reason: str, place: str, case: str) -> None:
@@ -106,7 +106,7 @@ class Prover:
             settle = SETTLE_REQUEST if self._reruns.is_command else SETTLE_CALL
             why, _, advice = reason.format(settle).partition(": ")
             subject = self._subject(place)
-            self._result.add(Finding(UNDECIDED, subject, "", False, case, f"{why}.", advice, []))
+            self._result.add(Finding(UNDECIDED, subject, "", False, case, f"{why}.", advice))
 
     def _subject(self, place: str) -> str:
         reference = self._reruns.reference

@@ -168,6 +168,8 @@ class ExplorationPlugin:
             result.obstacle = result.notice or ALL_SKIPPED
         call = first.reports[1]
         self._judge(item, result, call)
+        if result.has_problem:  # pytest would show the output of the run that has passed
+            first.reports[-1].sections = []
         if is_marked and result.obstacle and result.obstacle not in INTENDED and not only:
             call.outcome = "failed"
             call.longrepr = f"no fault was explored in this test, because {result.obstacle}"
@@ -200,7 +202,8 @@ class ExplorationPlugin:
             reason = str(call.longrepr or "").removeprefix("[XPASS(strict)] ")
             call.outcome, call.wasxfail = "skipped", getattr(call, "wasxfail", reason)
         elif problems := [each for each in result.findings if each.is_problem]:
-            parts = [format_report(f"{number}.", [each]) for number, each in enumerate(problems, 1)]
+            numbered = enumerate(problems, 1)
+            parts = [format_report(f"{number}.", [it], is_full=True) for number, it in numbered]
             failed = [each for run in result.failed_runs for each in run.reports if each.failed]
             parts += [each.longreprtext for each in failed if only]
             call.outcome, call.longrepr = "failed", "\n\n".join([headline(problems), *parts])

@@ -196,8 +196,9 @@ class ItemRunner:
         needs_time = error is not None and not isinstance(error, NotSettled)
         ending.finish(self._run.trial, needs_time, self._pause)
         end = self._run.trial.end
-        if not end.outputs and any(each.error is None for each in end.missing):
-            self._run.stacks = self._run.stacks or format_stacks()
+        is_silent = not end.outputs and any(each.error is None for each in end.missing)
+        if is_silent and not self._run.stacks.text:
+            self._run.stacks = format_stacks()
         loop = self._classifier.test_loop
         if error is not None and self._watchdog is not None and loop and not loop.is_closed():
             _cancel_tasks_on_close(loop)
@@ -217,6 +218,8 @@ class ItemRunner:
         """Record the outcome of one phase of the test."""
         run = self._run
         assert run is not None
+        if call.when == "call":
+            run.trial.end.test_output = f"{report.caplog}\n{report.capstderr}"
         is_expected = report.skipped and hasattr(report, "wasxfail")
         if not (report.failed or is_expected) or is_unexpected_pass(report):
             return

@@ -45,9 +45,9 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     by_test = {
         it.nodeid: getattr(it, EXPLORATION) for it in sorted(reports, key=lambda it: it.nodeid)
     }
-    summary = Summary(by_test, terminal.line, terminal.verbosity > 0)
+    summary = Summary(by_test, terminal.line, terminal.verbosity > 0, bool(config.getoption(CASE)))
     terminal.section("fault exploration")
-    results = summary.write_findings(shows_problems=not config.getoption(CASE))
+    results = summary.write_findings(shows_problems=not summary.is_full)
     tests = pluralize(sum(bool(each["explored"]) for each in by_test.values()), "test")
     is_redirected = getattr(config.stash.get(SHARED, None), "serves_localhost", False)
     reason = f": no passing test used a test broker{'' if is_redirected else LOCALHOST_HINT}"

@@ -13,8 +13,8 @@ from .findings import DOUBTS, UNPROVEN, Finding, by_cause, format_report
 from .reasons import BEFORE_REDELIVERY
 from .result import Exploration
 
-MAX_LISTED, MAX_AFFECTED = 3, 20
-"""The items in a list of the summary, and the tests of a problem, unless it is verbose."""
+MAX_LISTED = 3
+"""The items in a list of the summary, unless it is verbose."""
 NO_OUTAGES = "publishes during an outage were not explored: set the option outages=True"
 
 
@@ -59,6 +59,8 @@ class Summary:
     line: Callable[..., object]
     """Writes a line. It accepts pytest's keyword arguments for colours."""
     is_verbose: bool
+    is_full: bool
+    """Whether the reports have all evidence, because a single case was selected."""
 
     def total(self, name: str) -> Any:
         """Return the sum of one field of all records."""
@@ -72,11 +74,13 @@ class Summary:
         doubts = by_cause(each for each in failing if each.cause in DOUBTS)
         notes = by_cause(each for each in findings if each.is_note)
         accepted = by_cause(each for each in findings if each.is_accepted)
-        max_affected, max_listed = (None, None) if self.is_verbose else (MAX_AFFECTED, MAX_LISTED)
+        max_tests = None if self.is_verbose else MAX_LISTED
         for number, group in enumerate(problems * shows_problems + doubts, 1):
-            self.line(format_report(f"{number}.", group, max_affected) + "\n")
+            self.line(format_report(f"{number}.", group, max_tests, self.is_full) + "\n")
         for group in notes:
-            self.line(format_report("Note:", group, max_listed) + "\n")
+            self.line(format_report("Note:", group, max_tests, self.is_full) + "\n")
+        if (problems or notes) and not self.is_full:
+            self.line("For the full output, use the Rerun command of a report.")
         undecided = sum(len(each["undecided"]) for each in self.records.values())
         counts = [f"{pluralize(problems, 'problem')} found"] * bool(problems)
         counts += [f"{pluralize(undecided, 'point')} undecided"] * bool(undecided)

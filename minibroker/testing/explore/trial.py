@@ -54,7 +54,9 @@ class EndState:
     parked: Counter[str] = field(default_factory=Counter)
     """The part of `backlog` that consumers hold on purpose, such as tasks with a countdown."""
     outputs: dict[Command, str] = field(default_factory=dict)
-    """The end of each application's output since the fault."""
+    """Each application's output since the fault, or all of it without a fault."""
+    test_output: str = ""
+    """The output of a test command, or the logs and errors that pytest has captured."""
     exit_statuses: list[int | None] = field(default_factory=list)
     """For each application process, its status if it has exited by itself."""
     exited: list[ApplicationProcess] = field(default_factory=list)

@@ -9,6 +9,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from math import inf
+from pathlib import Path
 from typing import NoReturn
 
 from ...common.real_time import monotonic
@@ -17,7 +18,7 @@ from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import Deadline, is_debugged
 from ..waiting.threads import all_stacks
 from .ending import interrupt, is_decided
-from .evidence import Run
+from .evidence import Run, Stacks
 from .roles import is_runner
 
 SLOWDOWN = 3
@@ -122,9 +123,9 @@ class Watchdog:
                 signal.setitimer(signal.ITIMER_REAL, 0.001)
 
 
-def format_stacks() -> str:
+def format_stacks() -> Stacks:
     """Format the innermost frames of the test and the application in each thread and task."""
-    found: dict[str, str] = {}
+    found: dict[str, tuple[str, str]] = {}
     for name, frames in all_stacks():
         own = [
             each
@@ -134,5 +135,8 @@ def format_stacks() -> str:
         shown = dict.fromkeys([*frames[:1], *own[:MAX_FRAMES]]) if own else ()
         summary = traceback.StackSummary.extract((each, each.f_lineno) for each in shown)
         if text := "".join(summary.format()[::-1]):
-            found.setdefault(text, f"{name}:\n{text.rstrip()}")
-    return "\n".join(list(found.values())[:MAX_STACKS])
+            frame = summary[list(shown).index(own[0])]
+            line = f"{name}: {Path(frame.filename).name}:{frame.lineno}: {frame.line}"
+            found.setdefault(text, (f"{name}:\n{text.rstrip()}", line))
+    first = list(found.values())[:MAX_STACKS]
+    return Stacks("\n".join(text for text, _ in first), tuple(line for _, line in first))

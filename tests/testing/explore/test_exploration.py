@@ -44,6 +44,7 @@ def test_report_names_the_fault_the_cause_and_a_command_for_that_case(explore):
     )
     assert "the message 'order 7' was handled twice: make the handler idempotent" in text
     assert "requeued to queue 'orders'" in text
+    assert re.search(r"1\. not idempotent \(orders\) Likely cause: ", text)
     assert "Same cause: crash-before-ack:orders:1" in text
     assert "4 points explored in 1 test (7 reruns), 0 skipped: 1 problem found" in text
     _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
