@@ -97,8 +97,12 @@ class WhenIdleFaults:
 
     def _wait_for_clients(self, case: Case) -> None:
         delay = next((each.delay for each in case.actions if each.delay is not None), None)
-        if delay is None and external_connections(self._activity.servers):
+        ends_when_idle = delay is None
+        if delay is None and (external := external_connections(self._activity.servers)):
             delay = EXTERNAL_DELAY
+            # Only its own publisher can react to a message that has reached no queue.
+            is_lost = case.kind == "publish" and case.dropped
+            ends_when_idle = is_lost and case.connection not in external
         deadline = Deadline(MAX_DELAY if delay is None else delay)
         scope = Scope(
             Busy.THREADS | Busy.START_UP | Busy.HANDLERS | Busy.SOCKETS,
@@ -107,5 +111,5 @@ class WhenIdleFaults:
             idle_positions=self._unrelated,
         )
         while not self._is_closed and deadline.pause():
-            if delay is None and not self._activity.is_busy(scope):
+            if ends_when_idle and not self._activity.is_busy(scope):
                 return

@@ -25,6 +25,23 @@ def stored_broker(request, tmp_path):
         yield broker
 
 
+@pytest.mark.parametrize("is_external", [False, True], ids=["own publisher", "other process"])
+def test_lost_publish_waits_for_another_process_only_if_that_is_its_publisher(
+    monkeypatch, is_external
+):
+    module = "minibroker.testing.faults.when_idle"
+    with TestBroker() as broker:
+        publisher, other = broker.connect(), broker.connect()
+        external = {publisher if is_external else other}
+        monkeypatch.setattr(f"{module}.external_connections", lambda _: external)
+        monkeypatch.setattr(f"{module}.EXTERNAL_DELAY", 10 * TIMEOUT)
+        broker.faults.after(publish=1).lose_publish()
+        publisher.channel().publish("", "orders", b"7")
+        with suppress(TimeoutError):
+            broker.settle(0.1 if is_external else TIMEOUT)
+        assert publisher.closed != is_external
+
+
 def relay(url, stop, confirms=False, auto_ack=False):
     """Publish each order as an invoice, and reconnect until `stop` is set."""
     while not stop.is_set():
