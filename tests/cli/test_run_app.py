@@ -259,7 +259,7 @@ class TestExploration:
         done = run(*options, "--explore-option=outages=True", *python(API_TEST), port)
         assert (done.returncode, done.stdout.partition(" (")[0]) == (status, title), done.stdout
         assert "Same cause: outage-in-publish:out:1" in done.stdout
-        assert "outage were not explored" in run(*options, *python(API_TEST), port).stdout
+        assert "no outage was explored" in run(*options, *python(API_TEST), port).stdout
 
     @full
     def test_a_test_that_waits_forever_is_ended(self, run):

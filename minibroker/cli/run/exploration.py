@@ -19,7 +19,7 @@ from ...container.setup.option_values import concealed
 from ...container.setup.run_broker import report, serve_options
 from ...node.option_table import OPTIONS, OptionError
 from ...testing.explore.baseline import Baseline, open_baseline
-from ...testing.explore.explorer import Explorer
+from ...testing.explore.explorer import Explorer, Knowledge
 from ...testing.explore.findings import COMMAND
 from ...testing.explore.options import Options, parse_settings
 from ...testing.explore.proof import SETTLE_REQUEST, add_unproven
@@ -63,7 +63,7 @@ def explore(given: Mapping[str, Any], line: Sequence[str]) -> int:
     if first.trial.end.has_own_faults or first.trial.application is None:
         result = Exploration(obstacle=OWN_FAULTS if first.trial.end.has_own_faults else NO_TRAFFIC)
     else:
-        result = Explorer(first, runner.run, [], show_progress).explore(given["case"])
+        result = Explorer(first, runner.run, Knowledge(), show_progress).explore(given["case"])
     if not (result.obstacle or result.explored):
         result.obstacle = result.notice or ALL_SKIPPED
     for run in result.failed_runs if given["case"] else ():

@@ -12,6 +12,7 @@ from ..processes.supervised import ApplicationProcess
 from ..reports import has_pending_deadline
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from .application import Application
+from .stopping import choose_stops
 from .trial import Trial
 
 LOOP_REPEATS = 5
@@ -56,6 +57,7 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         trial.is_finishing = False
     with application.broker._model.lock:
         _record_state(trial, application)
+        choose_stops(trial, application)
 
 
 def _record_remaining_work(trial: Trial) -> None:

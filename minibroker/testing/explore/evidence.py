@@ -72,6 +72,8 @@ class Run:
     stacks: Stacks = field(default_factory=Stacks)
     """The stacks at the moment when the run was interrupted, if it was."""
     has_timed_out: bool = False
+    has_failed_in_teardown: bool = False
+    """Whether the first failure has occurred after the test function."""
     reports: list[Any] = field(default_factory=list)
     is_command: bool = False
     """Whether the test is another program, whose exceptions and stacks are unknown."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import cache, partial
 
 from ...processes.group import CAN_FIND_CHILDREN
@@ -14,7 +15,7 @@ from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
 from .findings import Finding, describe
 from .reruns import Reruns
 from .result import Exploration
-from .trial import Trial
+from .trial import Killable, Trial
 from .verdict import Verdict, decide
 
 CONFIRMATIONS = 2
@@ -28,13 +29,22 @@ NOT_REPLACED = (
 INCONCLUSIVE = {Verdict.DELAYED: reasons.DELAYED, Verdict.NOT_RESTARTABLE: reasons.NOT_RESTARTABLE}
 
 
+@dataclass(slots=True)
+class Knowledge:
+    """The results of earlier tests that make the exploration of later ones faster."""
+
+    confirmed: list[Finding] = field(default_factory=list)
+    """The findings, which need not be reproduced again."""
+    killable: Killable = field(default_factory=set)
+
+
 class Explorer:
     """Explores one test.
 
     Args:
         first: The passing run without a fault.
         rerun: Runs the test again with fresh fixtures.
-        confirmed: The findings of earlier tests, which need not be reproduced. It is extended.
+        known: The results of earlier tests. They are extended.
         on_progress: Receives a short description before each rerun.
     """
 
@@ -42,10 +52,10 @@ class Explorer:
         self,
         first: Run,
         rerun: Callable[[Trial], Run],
-        confirmed: list[Finding],
+        known: Knowledge,
         on_progress: Callable[[str], object],
     ) -> None:
-        self._options, self._confirmed = first.trial.options, confirmed
+        self._options, self._known = first.trial.options, known
         self._result = Exploration()
         self._reruns = Reruns(first, rerun, on_progress, self._result)
         self._prover = proof.Prover(self._reruns, self._result)
@@ -86,6 +96,8 @@ class Explorer:
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
+        elif any(group[0].failure.is_crash for group in groups):
+            self._reruns.killable = self._known.killable
         for number, group in enumerate(groups, 1):
             self._reruns.position = f"{number}/{len(groups)} "
             ends = list(dict.fromkeys([group[0], group[-1]]))
@@ -206,7 +218,7 @@ class Explorer:
         end = evidence.trial.end
         if end.exited or any(each.error for each in end.missing) or evidence.looping:
             return True
-        return bool(findings) and any(map(findings[0].has_same_cause, self._confirmed))
+        return bool(findings) and any(map(findings[0].has_same_cause, self._known.confirmed))
 
     def _recurs(self, point: Point, verdict: Verdict) -> bool:
         runs = (self._reruns.run(point) for _ in range(CONFIRMATIONS))
@@ -221,7 +233,7 @@ class Explorer:
     def _record(self, run: Run, finding: Finding) -> None:
         result = self._result
         if result.add(finding):
-            self._confirmed.append(finding)
+            self._known.confirmed.append(finding)
             if not any(each is run for each in result.failed_runs):
                 result.failed_runs.append(run)
 

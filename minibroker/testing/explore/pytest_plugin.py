@@ -18,7 +18,7 @@ from ..formatting import pluralize
 from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
-from .explorer import NO_RECOVERY, Explorer
+from .explorer import NO_RECOVERY, Explorer, Knowledge
 from .findings import Finding, by_cause, format_report
 from .options import Options, parse_settings
 from .proof import add_unproven
@@ -106,7 +106,7 @@ class ExplorationPlugin:
         self._records: dict[str, dict[str, Any]] = {}
         self._has_rerun = self._is_postponing = False
         self._second_pass_output = ""
-        self._confirmed: list[Finding] = []
+        self._known = Knowledge()
         self._start = self._last_progress = monotonic()
         try:
             self._defaults = parse_settings(config.getini("minibroker_explore_options"))
@@ -161,7 +161,7 @@ class ExplorationPlugin:
             # The limit of pytest-timeout is meant for one run. Reruns have their own.
             getattr(item.ihook, "pytest_timeout_cancel_timer", lambda **_: None)(item=item)
             on_progress = partial(self._show_progress, item)
-            explorer = Explorer(first, runner.run, self._confirmed, on_progress)
+            explorer = Explorer(first, runner.run, self._known, on_progress)
             result = explorer.explore(only, runner.prepare_reruns(first.trial))
         self._handle_no_recovery(result)
         if not (result.obstacle or result.explored):

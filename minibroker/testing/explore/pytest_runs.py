@@ -228,6 +228,7 @@ class ItemRunner:
             return
         if run.failures and run.trial.is_interrupted:
             return  # the clean-up after an interruption
+        run.has_failed_in_teardown = call.when == "teardown" and not run.failures
         if error is not None and not run.failures:
             run.raised, run.caller_error = error, self._classifier.caller_error(error)
         text = report.longreprtext if call.excinfo is None else call.excinfo.exconly(tryshort=True)

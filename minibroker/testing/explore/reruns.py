@@ -10,7 +10,7 @@ from .control import Control
 from .evidence import Run
 from .failures import Point
 from .result import Exploration
-from .trial import Trial, Variant
+from .trial import Killable, Trial, Variant
 
 RECOVERY_RUNS = 2
 """A pool may notice a closed connection only through one failed use, so it gets a second run."""
@@ -35,6 +35,8 @@ class Reruns:
         self.is_broken = False
         """Whether the test now fails without a fault, so that no rerun can show anything."""
         self._needs_recovery = False
+        self.killable: Killable | None = None
+        """The value of `Trial.killable` for the reruns with a fault."""
 
     def prepare(self, renews_reference: bool) -> Run | None:
         """Repeat the test without a fault, to learn what differs. Return the run if it fails."""
@@ -77,7 +79,12 @@ class Reruns:
         self.recover()
         trial = Trial(self.reference.options, point, None if point is None else self.reference)
         trial.variant, trial.kill_delay = variant, delay
-        return self._run_trial(trial, f"{self.position}{point}" if point else "without a fault")
+        trial.killable = None if point is None else self.killable
+        run = self._run_trial(trial, f"{self.position}{point}" if point else "without a fault")
+        if run.has_failed_in_teardown and trial.end.kills_processes:
+            self.killable = None  # a fixture may rely on the graceful stop
+            return self._run_once(point, variant, delay)
+        return run
 
     def recover(self) -> bool:
         """Let a pool replace a connection that a fault has closed. Return whether the test passes.

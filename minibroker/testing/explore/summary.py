@@ -15,7 +15,7 @@ from .result import Exploration
 
 MAX_LISTED = 3
 """The items in a list of the summary, unless it is verbose."""
-NO_OUTAGES = "publishes during an outage were not explored: set the option outages=True"
+NO_OUTAGES = "no outage was explored: set outages=True to find a publisher that then drops messages"
 
 
 def to_record(

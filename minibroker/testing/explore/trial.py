@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from typing import TypeAlias
 
 from ...common.real_time import monotonic
 from ...model.message import Message
@@ -31,6 +32,9 @@ from .places import Places
 from .publishes import Publishes
 from .returning import Missing, Returning
 from .traffic import Input, Traffic
+
+Killable: TypeAlias = set[tuple[str, str]]
+"""The commands that have recovered from a crash, each with a queue that it consumes from."""
 
 
 class Variant(Enum):
@@ -75,6 +79,8 @@ class EndState:
     rejected: list[DeadMessage] = field(default_factory=list)
     has_delayed_message: bool = False
     has_own_faults: bool = False
+    kills_processes: bool = False
+    """Whether a process will be killed instead of being stopped gracefully."""
 
 
 class _AtTarget(Trigger):
@@ -113,6 +119,8 @@ class Trial:
         self.control: Control | None = None
         self.kill_delay: float = 0.0
         """For a failure that interrupts a job, the seconds after the delivery."""
+        self.killable: Killable | None = None
+        """The processes that need no graceful stop, or `None` if all get one; see `stopping`."""
         self.applications: dict[TestBroker, Application] = {}
         self._undo: list[Callable[[], object]] = []
         self._fault_counts: dict[TestBroker, int] = {}

@@ -58,6 +58,7 @@ class ApplicationProcess:
         self._holders: dict[Ports, int] = {}
         """The process that has opened each connection of the current run."""
         self._is_crashed = self._is_supervised = self._is_exit_expected = False
+        self._is_killed_at_close = False
         self._exit_status: int | None = None
         """The exit status, if the application has exited by itself and is not started again."""
         self.is_stopped = False
@@ -193,6 +194,8 @@ class ApplicationProcess:
     def _close(self) -> None:
         """Stop the application, and unregister it. Raises as `stop` does."""
         try:
+            if self._is_killed_at_close:
+                self.kill()
             self.stop()
         finally:
             if self in self._supervisor.processes:

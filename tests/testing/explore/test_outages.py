@@ -14,7 +14,7 @@ pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
 SHOP = """
-import queue, threading, pika
+import threading, pika
 from contextlib import suppress
 from pika.exceptions import AMQPError
 
@@ -27,7 +27,7 @@ def connect(url):
 class Shop:
     def __init__(self, url):
         self.url, self.channel = url, connect(url)
-        self.spool, self.stop = queue.SimpleQueue(), threading.Event()
+        self.spool, self.stop = threading.Thread(target=self.blocks), threading.Event()
 
     def is_up(self):
         with suppress(AMQPError, ValueError):
@@ -54,12 +54,12 @@ class Shop:
         return self.attempt() or self.attempt()
 
     def blocks(self):
-        while not self.attempt():
-            self.stop.wait(0.01)
+        while not (self.attempt() or self.stop.wait(0.01)):
+            pass
         return True
 
     def spools(self):
-        threading.Thread(target=self.blocks).start()
+        self.spool.start()
         return True
 """
 TEST = """
@@ -67,7 +67,9 @@ TEST = """
 
     @pytest.fixture
     def created(broker):
-        return shop.Shop(broker.url)
+        yield (it := shop.Shop(broker.url))
+        it.stop.set()
+        it.spool.is_alive() and it.spool.join()
 
     @pytest.mark.broker_explore(outages={outages}, restart_downtime=0.2, exclude_faults=["restart"])
     def test_it(broker, {fixture}):
@@ -113,13 +115,13 @@ def test_only_a_silent_drop_is_a_problem(explore_shop, method, arguments, faults
     result = explore_shop(method, **arguments)
     assert (result.ret, dropped_in(result)) == (bool(faults), faults)
     result.stdout.fnmatch_lines(["5 points explored*"])
-    result.stdout.no_fnmatch_line("*outage were not explored*")
+    result.stdout.no_fnmatch_line("no outage was explored*")
 
 
 def test_outages_are_omitted_by_default_but_their_findings_stay_accepted(explore_shop):
     assert explore_shop("retries_once", option="--minibroker-update-baseline").ret == 0
     result = explore_shop("retries_once", outages=False)
-    result.stdout.fnmatch_lines(["3 points explored*", "*outage were not explored*outages=True"])
+    result.stdout.fnmatch_lines(["3 points explored*", "no outage was explored*outages=True*"])
     result.stdout.no_fnmatch_line("fixed;*")
     selected = explore_shop("retries_once", "--minibroker-case=outage:orders:1", outages=False)
     selected.assert_outcomes(failed=1)
