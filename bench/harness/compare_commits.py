@@ -17,7 +17,7 @@ from .race import Contender, Race, Result
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["compare"]
+__all__ = ["HERE", "compare", "extract", "search_path"]
 
 HERE = Path(__file__).resolve().parents[2]
 CHILD = Path(__file__).with_name("compare_commits_child.py")
@@ -27,11 +27,25 @@ OUTBOX_MESSAGES = 500
 """Fewer, because each message may wait for a sync."""
 
 
+def extract(revision: str, tree: Path) -> None:
+    """Write the source of a commit to an existing directory."""
+    packed = subprocess.run(
+        ["git", "archive", revision, "minibroker", "client"], cwd=HERE, check=True,
+        stdout=subprocess.PIPE,
+    )  # fmt: skip
+    subprocess.run(["tar", "-x"], cwd=tree, input=packed.stdout, check=True)
+
+
+def search_path(tree: Path) -> str:
+    """Return the value of `PYTHONPATH` that selects a source tree."""
+    return os.pathsep.join(str(path) for path in (tree, tree / "client"))
+
+
 class Version:
     """A subprocess that runs workloads on one source tree of the project."""
 
     def __init__(self, tree: Path) -> None:
-        paths = os.pathsep.join(str(path) for path in (tree, tree / "client"))
+        paths = search_path(tree)
         self._child = subprocess.Popen(
             [sys.executable, str(CHILD)], env={**os.environ, "PYTHONPATH": paths}, cwd=tree,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
@@ -57,11 +71,7 @@ def compare(revision: str, words: Iterable[str]) -> Iterator[Result]:
     wanted = [case for case in cases if not words or any(word in case for word in words)]
     with ExitStack() as stack:
         tree = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        packed = subprocess.run(
-            ["git", "archive", revision, "minibroker", "client"], cwd=HERE, check=True,
-            stdout=subprocess.PIPE,
-        )  # fmt: skip
-        subprocess.run(["tar", "-x"], cwd=tree, input=packed.stdout, check=True)
+        extract(revision, tree)
         ours, theirs = Version(HERE), Version(tree)
         stack.callback(ours.close)
         stack.callback(theirs.close)
