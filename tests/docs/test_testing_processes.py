@@ -39,8 +39,9 @@ def test_exploration_prints_the_finding_of_the_page(tmp_path):
         cwd=tmp_path, env=environment(PATH=PATH, MINIBROKER_PORT="0"),
         capture_output=True, text=True, timeout=900, check=False,
     )  # fmt: skip
-    (shown,) = re.findall(r"Fault: .*?(?=\.\.\.)", " ".join(PAGE.split()))
-    assert shown in " ".join(done.stdout.split()), done.stdout + done.stderr
+    (report,) = re.findall(r"(?ms)^```text\n(.*?)^```$", PAGE)
+    for part in report.split("..."):
+        assert " ".join(part.split()) in " ".join(done.stdout.split()), done.stdout + done.stderr
     assert done.returncode == 1
 
 
