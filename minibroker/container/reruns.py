@@ -15,7 +15,7 @@ from ..processes.foreground import CannotRun, shell_status
 from ..processes.group import Command, ProcessGroup, describe_exit
 from ..processes.readiness import SHOWN_LINES, NotReady, with_output
 from ..testing import TestBroker
-from ..testing.explore import ending
+from ..testing.explore import ending, outages
 from ..testing.explore.evidence import Run
 from ..testing.explore.trial import Trial
 from ..testing.explore.watchdog import RerunLimit
@@ -114,6 +114,7 @@ class CommandRunner:
     def _test(self, run: Run, environment: Mapping[str, str]) -> None:
         trial = run.trial
         trial.begin()
+        outages.begin(trial, time.sleep)
         with closing(Command(self._line, environment)) as command:
             run.reports.append(command)
             try:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ...common.real_time import monotonic
 from ...errors import ConnectionForced
 from ...jobs.headers import ORIGINAL_QUEUE
 from ...jobs.names import REPLY_QUEUE_PREFIX
@@ -22,7 +23,7 @@ from ..faults.faulty_socket import socket_of
 from ..faults.kill import KILLED
 from ..kit_broker import TestBroker
 from ..libraries import Source
-from ..patches.origins import UNKNOWN, Origin
+from ..patches.origins import UNKNOWN, Origin, Party
 from ..processes.supervised import ApplicationProcess
 from ..watching.messages import original_of
 from .failures import Event, is_control_traffic
@@ -231,7 +232,19 @@ class Application:
         parked = filter(self.broker._activity.is_parked, held)
         return Counter(self.places.find(each.queue) for each in parked)
 
-    # -- restarts
+    # -- outages and restarts
+
+    def cut_off(self, party: Party, delay: float) -> list[Connection]:
+        """Drop and return the connections of one party, and refuse its new ones for a while.
+
+        The downtime counts from its first attempt to connect, but at the earliest from `delay`
+        seconds from now.
+        """
+        faults = self.broker.faults
+        faults._downtime.begin_for(party, self.options.restart_downtime, monotonic() + delay)
+        dropped = [each for each in self.connections() if self.origin_of(each).party == party]
+        faults._tools.drop_connections(dropped, "the broker is unreachable")
+        return dropped
 
     def restart(self, published: Container[Message], is_clean: bool) -> RestartLosses:
         """Apply the effects of a broker restart to the application alone.

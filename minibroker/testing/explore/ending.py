@@ -47,9 +47,7 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         while not (trial.is_interrupted or looping_message(trial)) and settler.is_recovering():
             pause(POLL_INTERVAL)
         deadline = Deadline(EXIT_TIMEOUT + trial.options.restart_downtime)
-        while not trial.is_interrupted and deadline.remaining:
-            if not (_may_exit(trial) or (needs_time and _may_publish(trial))):
-                break
+        while not trial.is_interrupted and _may_react(trial, needs_time) and deadline.remaining:
             pause(POLL_INTERVAL)
         deadline = Deadline(None if needs_time and not _exited(trial) else 0)
         while not trial.is_interrupted and _is_working(trial) and deadline.remaining:
@@ -78,20 +76,18 @@ def _has_duplicate(trial: Trial) -> bool:
     return is_ack_lost or bool(trial.publishes.duplicates)
 
 
-def _may_exit(trial: Trial) -> bool:
-    """Return whether a process has lost a connection, and has neither exited nor reconnected."""
+def _may_react(trial: Trial, has_failed: bool) -> bool:
+    """Return whether the application may still react to a lost connection.
+
+    A process that has not reconnected may exit, and a retry may send the message of an outage.
+    """
     assert trial.application is not None
     assert trial.returning is not None
+    assert trial.point is not None
     with trial.application.broker._model.lock:
         origins = set(map(trial.application.origin_of, trial.returning.dropped)) - trial.reconnected
-        return any(each.process and not each.process.has_ended for each in origins)
-
-
-def _may_publish(trial: Trial) -> bool:
-    """Return whether a message is missing after an outage, which a retry may still send."""
-    assert trial.application is not None
-    with trial.application.broker._model.lock:
-        return trial.point is not None and trial.point.failure.is_outage and trial.is_unpublished()
+        may_exit = any(each.process and not each.process.has_ended for each in origins)
+        return may_exit or (has_failed and trial.point.failure.is_outage and trial.is_unpublished())
 
 
 def _exited(trial: Trial) -> list[ApplicationProcess]:

@@ -85,10 +85,7 @@ class Explorer:
         result = self._result
         groups = self._similar_points()
         if only is None and not self._options.outages:
-            omitted = [each for each in groups if each[0].failure.is_outage]
-            groups = [each for each in groups if each not in omitted]
-            result.open_cases += (str(point) for group in omitted for point in group)
-            result.omits_outages = bool(omitted)
+            groups = self._without_outages(groups)
         for place in sorted(self._unacked_places()):
             result.skipped[reasons.NO_ACK] += 1
             if only is None and not self._options.excludes_fault("lose-ack"):
@@ -116,11 +113,18 @@ class Explorer:
                     continue
                 point = Point(failure, event.place, event.number, label, event.job_seconds or 0)
                 if reason := self._why_omitted(event, failure):
-                    self._result.skipped[reason] += self._options.outages or not failure.is_outage
+                    is_counted = self._options.outages or not failure.is_outage
+                    self._result.skipped[reason] += is_counted
                     self._result.open_cases.append(str(point))
                 else:
                     groups.setdefault((number, label), []).append(point)
         return [groups[key] for key in sorted(groups)]
+
+    def _without_outages(self, groups: list[list[Point]]) -> list[list[Point]]:
+        omitted = [str(point) for group in groups for point in group if point.failure.is_outage]
+        self._result.open_cases += omitted
+        self._result.omits_outages = bool(omitted)
+        return [each for each in groups if not each[0].failure.is_outage]
 
     def _unacked_places(self) -> set[str]:
         reference = self._reruns.reference

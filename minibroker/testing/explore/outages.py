@@ -1,74 +1,47 @@
-"""Makes the broker unreachable for one party of the application, around one of its publishes.
+"""Starts the outage that precedes a publish.
 
 An outage *in* a publish starts at that event, as other faults do. But a publisher that knows that
-it is disconnected sends nothing, so a second kind of outage starts *before* the publish. The broker
-cannot see that publish, and only the run without a fault shows when it occurs.
+it is disconnected sends nothing, so this kind starts with the test function. The broker may never
+see the publish, so that of the run without a fault takes its place as the target.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Iterable
+from collections.abc import Callable
 
-from ...common.real_time import monotonic
-from ...model.connection import Connection
-from ...model.queues import Consumer
-from ..faults.case import Case
-from ..patches.origins import Origin, Party
-from .application import Application
-from .failures import Event
-
-UNREACHABLE = "the broker is unreachable"
+from .trial import Trial
 
 
-class FirstPublishes:
-    """Finds the publishes of a run without a fault before which an outage can start.
+def begin(trial: Trial, pause: Callable[[float], object]) -> None:
+    """Start the outage of a run, if it has one: now, or when the publisher's process is ready.
 
-    Create it when the test function starts. Call `add` with the broker's lock held.
+    Args:
+        trial: A run whose test function is about to start.
+        pause: Sleeps, and lets the test's event loop run in the meantime.
     """
+    if not trial.starts_with_outage:
+        return
+    assert trial.point is not None
+    assert trial.reference is not None
+    usual = trial.reference.application
+    assert usual is not None
+    case, event = trial.reference.first_publishes.by_place[trial.point.place, trial.point.number]
+    origin, newest = usual.origin_of(case.connection), [*trial.applications.values()][-1]
+    application = trial.applications.get(usual.broker, newest)
+    supervisor = application.broker.faults.clients.supervisor
 
-    def __init__(self, applications: Iterable[Application]) -> None:
-        self._start, self._threads = monotonic(), set(threading.enumerate())
-        self._consumers: dict[Application, set[Consumer]] = {}
-        for each in applications:
-            with each.broker._model.lock:
-                self._consumers[each] = set(each.all_consumers())
-        self._parties: set[Party] = set()
-        self.by_place: dict[tuple[str, int], tuple[Case, Event]] = {}
-        """The publishes that were found, by their places and numbers."""
+    def start() -> None:
+        ready = (each._origin.party for each in supervisor.processes if each.ready_time)
+        if trial.target is None and (origin.process is None or origin.party in ready):
+            with application.broker._model.lock:
+                trial.application = application
+                # Earlier reruns may have replaced the pooled connections that the test uses.
+                application.used |= application.older - (usual.older - usual.used)
+                trial._on_target(application, case, event)
+                trial._cut_off(event.seconds_from_start or 0)
 
-    def add(self, application: Application, case: Case, event: Event) -> None:
-        """Record an event of the application, and set its `seconds_from_start` if it qualifies."""
-        if event.is_spared or event.party in self._parties:
-            return
-        self._parties.add(event.party)
-        origin = application.origin_of(case.connection)
-        if case.kind == "publish" and (start := self._start_of(application, origin)) is not None:
-            event.seconds_from_start = monotonic() - start
-            self.by_place[event.place, event.number] = case, event
-
-    def _start_of(self, application: Application, origin: Origin) -> float | None:
-        """Return when the outage would start, or `None` if it would prevent a start-up instead."""
-        if application not in self._consumers:
-            return None
-        if origin.process is not None:
-            ready = origin.process.ready_time
-            return None if ready is None else max(ready, self._start)
-        if origin.owner is not None and origin.owner.thread not in self._threads:
-            return None
-        new = set(application.consumers()) - self._consumers[application]
-        parties = {application.origin_of(each.channel.connection).party for each in new}
-        return None if origin.party in parties else self._start
-
-
-def cut_off(application: Application, party: Party, delay: float = 0.0) -> list[Connection]:
-    """Drop a party's connections, and refuse its new ones. Call with the broker's lock held.
-
-    The downtime counts from the party's first attempt to connect, but at the earliest from `delay`
-    seconds from now. Returns the dropped connections.
-    """
-    faults, origin_of = application.broker.faults, application.origin_of
-    faults._downtime.begin_for(party, application.options.restart_downtime, monotonic() + delay)
-    dropped = [each for each in application.connections() if origin_of(each).party == party]
-    faults._tools.drop_connections(dropped, UNREACHABLE)
-    return dropped
+    supervisor.on_ready = start
+    trial._undo.append(lambda: setattr(supervisor, "on_ready", lambda: None))
+    start()
+    application.broker.settler.catch_up()  # a client that watches its connection notices the loss
+    pause(0)

@@ -23,7 +23,7 @@ from ..kit_broker import TestBroker, TestVHost, creation_listeners
 from ..patches.origins import Lifetime, classifying
 from ..plugin_state import CASE, IS_RERUN, SHARED, UNRELATED
 from ..settling.settler import NotSettled
-from . import ending, shared_state
+from . import ending, outages, shared_state
 from .evidence import Run
 from .roles import Classifier
 from .trial import Trial
@@ -184,9 +184,7 @@ class ItemRunner:
             name = vhost.name if isinstance(vhost, TestVHost) else "" if has_own_broker else None
             trial.applications[shared].vhost = name
         trial.begin()
-        if trial.application is not None:  # an outage has started, which clients must notice
-            trial.application.broker.settler.catch_up()
-            self._pause(0)
+        outages.begin(trial, self._pause)
         with self.phase():
             yield
 

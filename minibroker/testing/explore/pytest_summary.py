@@ -9,7 +9,7 @@ from typing import Any
 
 from ..formatting import pluralize
 from ..plugin_state import CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
-from .findings import UNPROVEN, Finding
+from .findings import UNDECIDED, UNPROVEN, Finding
 from .proof import SETTLE_CALL
 from .pytest_baseline import load_baseline
 from .summary import Summary, findings_in
@@ -67,6 +67,8 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     }:
         by_id = {each.nodeid: each for each in reports}
         terminal.stats[UNPROVEN] = [by_id[each] for each in unproven.values()]
+    if undecided := [each for each in reports if getattr(each, EXPLORATION)["undecided"]]:
+        terminal.stats[UNDECIDED] = undecided
     if not reports:
         terminal.stats["not explored"] = list(terminal.stats.get("passed", ()))
     getattr(terminal, "_set_main_color", lambda: None)()  # adds these counts to the last line

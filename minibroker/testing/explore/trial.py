@@ -26,8 +26,8 @@ from ..watching.messages import DeadMessage, MessageView, PublishedMessage, orig
 from .application import Application, RestartLosses
 from .control import Control
 from .failures import OUTAGE, Event, Jobs, Point
+from .first_publishes import FirstPublishes
 from .options import Options
-from .outages import FirstPublishes, cut_off
 from .places import Places
 from .publishes import Publishes
 from .returning import Missing, Returning
@@ -133,7 +133,7 @@ class Trial:
         self._counts: Counter[tuple[str, str]] = Counter()
         self.places: Places = Places(None if reference is None else reference.places)
         self.publishes, self.traffic = Publishes(self.places), Traffic()
-        self._jobs, self._first_publishes = Jobs(), FirstPublishes(())
+        self._jobs, self.first_publishes = Jobs(), FirstPublishes(())
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
@@ -220,10 +220,8 @@ class Trial:
         for broker, before in list(self._fault_counts.items()):
             broker._activity.read_pending()
             self._fault_counts[broker] = min(before, broker.faults.count)  # `empty` resets it
-        self._first_publishes = FirstPublishes(self.applications.values())
+        self.first_publishes = FirstPublishes(self.applications.values())
         self.is_active = self._has_begun = True
-        if self.starts_with_outage:
-            self._prepare_outage()
 
     def deactivate(self) -> None:
         """Stop counting events, because the test function has ended."""
@@ -235,48 +233,6 @@ class Trial:
         """Return the errors that the broker has sent during this run."""
         sent = [] if self.application is None else _errors_of(self.application)
         return [each for each in sent if each not in self._earlier_errors]
-
-    # -- outages
-
-    @property
-    def starts_with_outage(self) -> bool:
-        """Whether the failure precedes its publish, which may therefore never reach the broker."""
-        return self.point is not None and self.point.failure.name == OUTAGE and not self.variant
-
-    def _prepare_outage(self) -> None:
-        """Start the outage now, or when its process is ready. The usual publish is the target."""
-        assert self.point is not None
-        assert self.reference is not None
-        usual = self.reference.application
-        assert usual is not None
-        case, event = self.reference._first_publishes.by_place[self.point.place, self.point.number]
-        origin, newest = usual.origin_of(case.connection), [*self.applications.values()][-1]
-        application = self.applications.get(usual.broker, newest)
-        supervisor = application.broker.faults.clients.supervisor
-
-        def start() -> None:
-            ready = (each._origin.party for each in supervisor.processes if each.ready_time)
-            if self.target is None and (origin.process is None or origin.party in ready):
-                with application.broker._model.lock:
-                    self.application = application
-                    application.used |= application.older - (usual.older - usual.used)
-                    self._on_target(application, case, event)
-                    self._cut_off()
-
-        supervisor.on_ready = start
-        self._undo.append(lambda: setattr(supervisor, "on_ready", lambda: None))
-        start()
-
-    def _cut_off(self) -> None:
-        application, event = self.application, self.target_event
-        assert application is not None
-        assert event is not None
-        assert self.returning is not None
-        delay = event.seconds_from_start if self.starts_with_outage else None
-        with application.broker._model.lock:
-            dropped = cut_off(application, event.party, delay or 0)
-            self.returning.dropped.update(dropped)
-            self._has_disrupted = bool(dropped)
 
     # -- events; called with the broker's lock held
 
@@ -348,7 +304,7 @@ class Trial:
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
             self._jobs.add(case, event, application.origin_of(case.connection).process)
-            self._first_publishes.add(application, case, event)
+            self.first_publishes.add(application, case, event)
         elif self.target is None and self._is_target(event, self.point):
             self._on_target(application, case, event)
 
@@ -426,6 +382,11 @@ class Trial:
         application.broker.faults.clients.supervisor.restarts_consumers = self.options.supervised
 
     @property
+    def starts_with_outage(self) -> bool:
+        """Whether the failure precedes its publish, instead of being triggered by it."""
+        return self.point is not None and self.point.failure.name == OUTAGE and not self.variant
+
+    @property
     def has_fired(self) -> bool:
         """Whether the failure has taken effect. Its event may occur without that."""
         if self.target is None or self.point is None or self.application is None:
@@ -470,6 +431,15 @@ class Trial:
         if isinstance(view, PublishedMessage) and self.publishes.is_lost(view.message):
             return True
         return not self.options.exactly_once and self.is_duplicate(view)
+
+    def _cut_off(self, delay: float = 0.0) -> None:
+        assert self.application is not None
+        assert self.target_event is not None
+        assert self.returning is not None
+        with self.application.broker._model.lock:
+            dropped = self.application.cut_off(self.target_event.party, delay)
+            self.returning.dropped.update(dropped)
+            self._has_disrupted = bool(dropped)
 
     def _restart(self) -> None:
         application, target = self.application, self.target

@@ -58,6 +58,7 @@ def test_point_is_undecided_unless_the_test_waits(explore, name):
     result = explore(early)
     assert result.ret == 0
     result.stdout.fnmatch_lines(["*explored*: 1 point undecided*", f"*the test ended {reason}*"])
+    assert "1 passed, 1 undecided" in result.outlines[-1]
     result = explore(early, STRICT)
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["1. undecided (orders)", f"*Reason: *{reason}*", "*To fix: *"])
