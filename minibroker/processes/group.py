@@ -25,6 +25,7 @@ CAN_FIND_CHILDREN = sys.platform != "win32"
 MAX_OUTPUT = 1 << 20
 """The number of bytes at the end of a command's output that are read."""
 _COLOUR = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
+_SHELL_OPERATOR = re.compile(r"[;&|<>\n]")
 
 
 def describe_exit(status: int) -> str:
@@ -96,6 +97,19 @@ class Command:
         return f"`{self.name}`"
 
 
+def _replacing_shell(command: Command) -> str | list[str]:
+    """Return a line with `exec` if it only starts one program, which some shells do not imply.
+
+    If the shell were killed with that program, it could not reap it. In a container, the program
+    would then stay a zombie, and its PID file would still appear to be in use.
+    """
+    line = command.line
+    if not isinstance(line, str) or _SHELL_OPERATOR.search(line):
+        return line
+    is_program = shutil.which(line.strip().partition(" ")[0], path=command.environment.get("PATH"))
+    return f"exec {line}" if is_program else line
+
+
 class ProcessGroup:
     """One run of a command, in a session of its own, or in a job object on Windows. Thread-safe.
 
@@ -116,6 +130,8 @@ class ProcessGroup:
             if not isinstance(line, str):  # Windows would not find `npm.cmd` for `npm`
                 program = shutil.which(line[0], path=command.environment.get("PATH"))
                 line = [program or line[0], *line[1:]]
+        else:
+            line = _replacing_shell(command)
         with command.output_file.open("ab") as output:
             self.leader = subprocess.Popen(
                 line,

@@ -106,3 +106,21 @@ def test_the_output_is_shortened_and_may_have_colours_and_any_encoding():
         assert group.command.output(start=4).startswith("two")
     assert group.command.output().startswith("one")
     assert not group.command.output_file.exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "output"),
+    [
+        ("sh -c 'echo $$'", "{pid}"),
+        ("A=1 printenv A", "1"),
+        ("true && echo second", "second"),
+        ("true\necho second", "second"),
+        ("exit 0", ""),
+    ],
+)
+def test_shell_is_replaced_only_by_a_single_program(line, output):
+    with closing(Command(line, os.environ)) as command:
+        group = ProcessGroup(command)
+        status = group.leader.wait()
+        group.stop(0)
+        assert (status, command.output()) == (0, output.format(pid=group.leader.pid))
