@@ -106,7 +106,9 @@ class Details:
             failures = [each.partition(BEFORE_OUTPUT)[0] for each in failures]
         text = "\n".join(failures)
         if self._run.is_command:
-            return _tail(FAILED, self._usual.new_lines(text), BRIEF_FAILURE_LINES)
+            error = self._usual.last_error(self._end.test_output, is_fatal=True)
+            others = [each for each in self._usual.new_messages(text) if each not in error]
+            return Section(FAILED, error + others[len(error) - BRIEF_FAILURE_LINES :])
         return Section(FAILED, text.splitlines(), BRIEF_FAILURE_LINES)
 
     def _brief_outputs(self) -> Iterator[Section]:

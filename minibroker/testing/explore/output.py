@@ -9,7 +9,7 @@ TRACEBACKS = (
     # Python, whose innermost frame is the last
     r"Traceback \(most recent call last\):\n(?P<frames>(?:[ \t].*\n)+)(?P<error>\S.*)",
     # JavaScript, Java, .NET and Ruby
-    r"(?m)^(?P<error>\S.*)\n(?P<frames>(?:[ \t]+(?:at|from) .*\n?)+)",
+    r"(?m)^ *(?P<error>(?!at )\S.*)\n(?P<frames>(?:[ \t]+(?:at |from \S+:in ).*\n?)+)",
     # Go
     r"(?m)^(?P<error>panic: .*)\n(?:.*\n){1,3}goroutine .*\n(?P<frames>(?:.*\n\t.*\n?)+)",
 )

@@ -43,6 +43,11 @@ OUTPUTS = {
         False,
         ["Error: closed", "at pay (/app/a.js:3:4)"],
     ),
+    "indented, by a test runner": (
+        "failing tests:\n  AssertionError: 503 == 201\n      at test (/app/a.js:3:4)\n  }",
+        False,
+        ["AssertionError: 503 == 201", "at test (/app/a.js:3:4)"],
+    ),
     "Java": (
         "java.io.IOException: closed\n\tat shop.Pay.run(Pay.java:3)\n\tat shop.Main.main(M.java:1)",
         False,
