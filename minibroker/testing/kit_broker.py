@@ -489,6 +489,7 @@ class TestBroker(Broker, VHostInspector):
         unused = self.faults._take_unused()
         with self._lock, self.recorder.paused():
             self.faults.clear()
+            self.faults._before_emptying()
             self.faults._forget()
             self.faults.reconnects.clear()
             self._activity.ignored_queues.clear()

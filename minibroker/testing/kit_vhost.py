@@ -346,6 +346,7 @@ class VHostInspector(Assertions):
         parts = self._parts
         unused = parts.faults._take_unused(self._vhost_name)
         parts.faults.clear(self._vhost_name)
+        parts.faults._before_emptying()
         self._purge()
         self.settle(timeout, wait_for_reconnect=False)
         self._purge()  # consumers may have published while they finished

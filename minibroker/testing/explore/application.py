@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import NamedTuple
 
 from ...common.real_time import monotonic
@@ -225,6 +226,13 @@ class Application:
             if queue.kind != "stream" and (count := queue.message_count + queue.unacked):
                 counts[self.places.find(queue)] += count
         return counts
+
+    def messages_in(self, places: Container[str]) -> Iterator[Message]:
+        """Yield the ready and unacked messages of some queues, as they were published."""
+        for vhost in self.vhosts():
+            queues = (each for each in vhost.queues.values() if each.kind != "stream")
+            entries = chain(*map(ready_entries, queues), vhost.unacked_entries())
+            yield from (original_of(it) for it in entries if self.places.find(it.queue) in places)
 
     def parked(self) -> Counter[str]:
         """Return the number of deliveries that consumers hold on purpose, by place."""

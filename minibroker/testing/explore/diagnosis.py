@@ -29,8 +29,8 @@ BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
 )
 NOT_REPLACED = (
-    ". The application has not connected again: if it keeps its connection, check that it "
-    "reconnects for its next publish"
+    ". The application had not connected again when the test ended: if it keeps its connection, "
+    "check that it reconnects for its next publish"
 )
 
 
@@ -176,6 +176,13 @@ def explain_caller_error(evidence: Evidence) -> Cause:
     """Describe a failure that the application has reported to its caller."""
     is_publish = evidence.point.failure.kind == "publish"
     advice = "publish again" if is_publish else "reconnect and try again"
+    if evidence.caller_error is not None and evidence.has_refused_first_connection:
+        text = (
+            f"the application raised {type(evidence.raised).__name__} when it first connected: "
+            "check that callers handle it. If that was its start-up, the outage has not reached "
+            "the publish, so start the application in a fixture"
+        )
+        return Cause("error when connecting", evidence.place, text)
     if evidence.caller_error is not None:
         text = (
             f"the application raised {type(evidence.raised).__name__} to its caller: check that "

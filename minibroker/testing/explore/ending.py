@@ -35,9 +35,9 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         pause(0)
         broker.settler.catch_up()
     trial.deactivate()
-    trial.end.had_pending_duplicate = _has_duplicate(trial) and (
-        is_fault_late or trial.end.had_backlog
-    )
+    if repeated := _repeated_messages(trial):
+        was_pending = is_fault_late or trial.end.had_backlog
+        trial.end.had_pending_duplicate = was_pending or not repeated.isdisjoint(trial.emptied)
     if (application := trial.application) is None or application.broker.closed:
         return
     _record_rejections(trial, application)  # a handler may fail once its test is over
@@ -70,10 +70,10 @@ def _record_remaining_work(trial: Trial) -> None:
         end.was_unpublished = trial.is_unpublished()
 
 
-def _has_duplicate(trial: Trial) -> bool:
-    """Return whether the fault has discarded an ack, or has caused a second publish."""
+def _repeated_messages(trial: Trial) -> set[Message]:
+    """Return the message whose ack the fault has discarded, and those that were published again."""
     is_ack_lost = trial.target is not None and trial.target.kind == "ack" and trial.target.dropped
-    return is_ack_lost or bool(trial.publishes.duplicates)
+    return trial.publishes.duplicates | ({trial.target_message} if is_ack_lost else set())
 
 
 def _may_react(trial: Trial, has_failed: bool) -> bool:

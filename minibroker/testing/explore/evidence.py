@@ -306,6 +306,12 @@ class Evidence:
         return not {each.party for each in lost} <= {each.party for each in trial.reconnected}
 
     @property
+    def has_refused_first_connection(self) -> bool:
+        """Whether an outage has started before the application had any connection."""
+        returning = self.trial.returning
+        return self.trial.starts_with_outage and returning is not None and not returning.dropped
+
+    @property
     def is_from_asgi(self) -> bool:
         """Whether the test's exception has passed through an ASGI application."""
         frames = traceback.walk_tb(None if self.raised is None else self.raised.__traceback__)

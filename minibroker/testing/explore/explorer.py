@@ -11,7 +11,7 @@ from . import proof, reasons
 from .control import CONTROL
 from .diagnosis import diagnose, explain_caller_error
 from .evidence import Cause, Evidence, Run
-from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
+from .failures import CRASH_CHILDREN, FAILURES, OUTAGE, Event, Failure, Point
 from .findings import Finding, describe
 from .reruns import Reruns
 from .result import Exploration
@@ -140,6 +140,8 @@ class Explorer:
             return reasons.IN_FIXTURE
         if event.outlives_test:
             return reasons.OUTLIVES_TEST
+        if failure.name == OUTAGE and event.follows_start_up:
+            return reasons.STARTS_IN_TEST
         if failure.name == CRASH_CHILDREN and not CAN_FIND_CHILDREN:
             return reasons.NO_CHILDREN
         return reasons.CANNOT_CRASH if failure.is_crash and not event.can_crash else ""

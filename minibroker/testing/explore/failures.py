@@ -58,6 +58,8 @@ class Event:
     """Whether the client is a consumer that the test kit can start again."""
     seconds_from_start: float | None = None
     """For a publish before which an outage can start, the time since that start."""
+    follows_start_up: bool = False
+    """Whether an outage before this publish would prevent the start of its application instead."""
     job_seconds: float | None = None
     """For a delivery to a process, the time until its ack."""
     has_children: bool = False
@@ -187,7 +189,7 @@ FAILURES = (
         "publish",
         "The broker became unreachable for a while before {message} was published to {place}.",
         lambda *_: None,  # no event triggers it; see `outages`
-        lambda event: event.seconds_from_start is not None,
+        lambda event: event.seconds_from_start is not None or event.follows_start_up,
     ),
     Failure(
         "outage-in-publish",

@@ -34,8 +34,11 @@ class FirstPublishes:
         if event.is_spared or event.party in self._parties:
             return
         self._parties.add(event.party)
-        origin = application.origin_of(case.connection)
-        if case.kind == "publish" and (start := self._start_of(application, origin)) is not None:
+        if case.kind != "publish":
+            return
+        if (start := self._start_of(application, application.origin_of(case.connection))) is None:
+            event.follows_start_up = True
+        else:
             event.seconds_from_start = monotonic() - start
             self.by_place[event.place, event.number] = case, event
 

@@ -18,6 +18,9 @@ NEVER_RECOVERS = (
     "the baseline accepts 'no recovery', so connections that outlive a test are spared; update it "
     "once the application reconnects"
 )
+STARTS_IN_TEST = (
+    "an outage before the publish would prevent the start of the application: start it in a fixture"
+)
 CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
 NO_CHILDREN = "on Windows, child processes cannot be killed separately"
 MISSED_JOB = (

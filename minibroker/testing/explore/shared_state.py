@@ -94,9 +94,12 @@ def remove_leftovers(application: Application, is_abandoned: bool) -> None:
 
 
 def _is_in_the_way(application: Application, connection: Connection, is_abandoned: bool) -> bool:
-    lifetime = application.origin_of(connection).lifetime
+    origin = application.origin_of(connection)
+    lifetime, consumer = origin.lifetime, origin.supervised
     if lifetime is not None and lifetime.fixture is not None:
         return False
+    if consumer is not None and not (consumer.is_stopped or consumer.has_ended):
+        return False  # the teardown has not stopped it, so later runs require it
     queues = [it.queue for each in connection.channels for it in each.consumers.values()]
     has_deliveries = any(each._unacked for each in connection.channels)
     if is_abandoned:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import partial
 from typing import TypeAlias
 
 from ...common.real_time import monotonic
@@ -146,6 +147,8 @@ class Trial:
         """The temporary queues that the application consumed from at the fault."""
         self.inputs: dict[Message, str] = {}
         """The deliveries that the client held at the fault, with their places."""
+        self.emptied: set[Message] = set()
+        """The messages that consumers had not settled when the test emptied the broker."""
         self.handoffs: HandedOffWork | None = None
         self.unrelated: Container[object] = ()
         """The threads and child processes that cannot belong to the application."""
@@ -179,6 +182,8 @@ class Trial:
             self._earlier_errors += _errors_of(application)
             faults._watchers.append(watch)
             self._undo.append(lambda: faults._watchers.remove(watch))
+            faults._before_emptying = partial(self._note_emptied, application)
+            self._undo.append(partial(setattr, faults, "_before_emptying", lambda: None))
             if self.point is not None and not self.starts_with_outage:
                 fault = Fault(_AtTarget(self, self.point), faults._tools)
                 if self.variant is Variant.SILENT_LOSS:
@@ -228,6 +233,11 @@ class Trial:
         for broker, before in self._fault_counts.items():
             self.end.has_own_faults |= bool(broker.faults.awaited or broker.faults.count > before)
         self.is_active = False
+
+    def _note_emptied(self, application: Application) -> None:
+        if self.is_active and self.reference is not None:
+            with application.broker._model.lock:
+                self.emptied.update(application.messages_in(self.reference.traffic.consumer_sites))
 
     def new_errors(self) -> list[SentError]:
         """Return the errors that the broker has sent during this run."""

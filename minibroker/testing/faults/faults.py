@@ -80,6 +80,8 @@ class Faults:
         self._client_sockets: WeakKeyDictionary[Connection, ClientSocket] = WeakKeyDictionary()
         self._watchers: list[Callable[[Case], None]] = []
         """Functions that receive every event before the triggers do."""
+        self._before_emptying: Callable[[], None] = lambda: None
+        """Called before `empty` or `reset` removes the messages."""
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
         self._happened: deque[FaultRecord] = deque(maxlen=MAX_RECORDS)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 pytest_plugins = ["pytester"]
@@ -43,6 +45,45 @@ CLEAN_UPS = {
 def test_clean_up_keeps_the_explored_fault(explore, name, charges, result):
     tests = CHARGES.format(clean_up=CLEAN_UPS[name], charges=charges)
     explore(tests).stdout.fnmatch_lines([f"1 point explored*: {result}"])
+
+
+@pytest.mark.parametrize(("charges", "problems"), [("charges", 1), ("set(charges)", 0)])
+def test_consumer_of_a_session_fixture_survives_a_failed_rerun(explore, charges, problems):
+    tests = f"""
+        from minibroker_client import Connection
+
+        charges = []
+
+        @pytest.fixture(scope="session")
+        def application(broker_server):
+            def reconnect_slowly():
+                while not stop.is_set():
+                    with suppress(MiniBrokerClientError):
+                        consume(broker_server, charges.append, stop=stop)
+                    stop.wait(0.1)
+
+            with broker_server.consumers() as run:
+                run(reconnect_slowly, stop=(stop := threading.Event()).set)
+                yield broker_server
+
+        @pytest.fixture
+        def emptied(application):
+            application.empty(), charges.clear()
+            return application
+
+        @pytest.mark.broker_explore(exclude_faults=["crash", "restart"])
+        @pytest.mark.parametrize("repeat", range(2))
+        def test_it(emptied, repeat):
+            with Connection(emptied) as connection:
+                connection.Producer().publish(7, "orders")
+            emptied.settle()
+            assert list({charges}) == [7]
+    """
+    result = explore(tests)
+    assert (
+        re.findall(r"(?m)^\d\. (.*)", result.stdout.str()) == ["not idempotent (orders)"] * problems
+    )
+    result.stdout.fnmatch_lines(["2 points explored in 2 tests*"])
 
 
 def test_own_faults_are_noticed_after_a_fixture_has_cleared_the_history(explore):

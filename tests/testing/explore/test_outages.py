@@ -116,6 +116,7 @@ def test_only_a_silent_drop_is_a_problem(explore_shop, method, arguments, faults
     assert (result.ret, dropped_in(result)) == (bool(faults), faults)
     result.stdout.fnmatch_lines(["5 points explored*"])
     result.stdout.no_fnmatch_line("no outage was explored*")
+    assert ("Note: error when connecting" in result.stdout.str()) == ("in_test" in arguments)
 
 
 def test_outages_are_omitted_by_default_but_their_findings_stay_accepted(explore_shop):
@@ -148,13 +149,19 @@ def test_pooled_connection_that_earlier_faults_have_replaced_is_cut_off(explore,
     [
         ("start(lambda order: send(broker, order, 'mail'))\n            put(7)", 1),
         ("start(print)\n            send(broker, 7, 'mail')", 2),
+        ("unsupervised()\n            send(broker, 7, 'mail')", 1),
     ],
-    ids=["the consumer publishes", "other code publishes"],
+    ids=["the consumer publishes", "other code publishes", "one party does both"],
 )
 def test_outage_does_not_prevent_the_start_of_a_consumer(explore, start, faults):
     tests = f"""
         @pytest.mark.broker_explore(outages=True, exclude_faults=["lose", "nack", "re*", "crash"])
-        def test_it(broker, start, put):
+        def test_it(broker, start, put, request):
+            def unsupervised():
+                request.addfinalizer((stop := threading.Event()).set)
+                threading.Thread(target=keep_consuming, args=[broker, id, "orders", stop]).start()
+                broker.settle(consumed=["orders"])
+
             {start}
             broker.settle()
             broker.assert_queue("mail", bodies=[7])
@@ -162,6 +169,7 @@ def test_outage_does_not_prevent_the_start_of_a_consumer(explore, start, faults)
     result = explore(tests)
     assert result.ret == 0
     result.stdout.fnmatch_lines([f"{faults} point* explored*no problem found*"])
+    assert ("start it in a fixture" in result.stdout.str()) == ("unsupervised" in start)
 
 
 SERVER = """

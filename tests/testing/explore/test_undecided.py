@@ -67,6 +67,16 @@ def test_point_is_undecided_unless_the_test_waits(explore, name):
     result.stdout.fnmatch_lines(["*explored*: no problem found*"])
 
 
+@pytest.mark.parametrize("clean_up", ["broker.empty()", "broker.reset()"])
+@pytest.mark.parametrize(("wait", "result"), [(POLL, "1 point undecided"), (SETTLE, "no problem")])
+def test_duplicate_that_the_test_removes_is_undecided(explore, clean_up, wait, result):
+    hook = "broker._parts.faults._before_emptying"  # the handler must not finish any earlier
+    tests = held("lose-ack", wait) + (
+        f"        {hook} = lambda real={hook}: (real(), may_finish.set())\n        {clean_up}\n"
+    )
+    explore(tests).stdout.fnmatch_lines([f"*explored*: {result}*"])
+
+
 def test_baseline_accepts_an_undecided_point_until_it_is_decided(explore):
     early = held("lose-ack", POLL)
     assert explore(early, STRICT, option="--minibroker-update-baseline").ret == 0
