@@ -15,6 +15,8 @@ from ..common.real_time import monotonic
 STOP_TIMEOUT = 5.0
 """Seconds between SIGTERM and SIGKILL, and for the processes to disappear after SIGKILL."""
 POLL_INTERVAL = 0.02
+FIRST_KILL_PAUSE = 0.002
+"""Seconds until the first check after SIGKILL, which most processes do not outlast."""
 
 
 def stop_processes(
@@ -45,12 +47,13 @@ def stop_processes(
                     signalled |= left
                 time.sleep(POLL_INTERVAL)
     finally:
-        end = monotonic() + kill_timeout
+        end, pause = monotonic() + kill_timeout, FIRST_KILL_PAUSE
         while (left := running()) and monotonic() < end:
             kill()
             if sys.platform != "win32":
                 send_signal(signal.SIGKILL, left)
-            time.sleep(POLL_INTERVAL)
+            time.sleep(pause)
+            pause = min(2 * pause, POLL_INTERVAL)
 
 
 def stop_child(child: Popen[bytes], timeout: float) -> None:

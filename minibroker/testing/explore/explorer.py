@@ -68,6 +68,12 @@ class Explorer:
         With `renews_reference`, the first run had other connections than a rerun has.
         """
         result, is_control = self._result, (only or "").partition(":")[0] == CONTROL
+        crashes = (each.name for each in FAILURES if each.is_crash)
+        if (
+            not (only or all(map(self._options.excludes_fault, crashes)))
+            and self._prover.controls()
+        ):
+            self._reruns.killable = self._known.killable
         if (failed := self._reruns.prepare(renews_reference)) is not None:
             self._on_unrepeatable(failed)
         elif only and is_control:
@@ -93,8 +99,6 @@ class Explorer:
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
-        elif any(group[0].failure.is_crash for group in groups):
-            self._reruns.killable = self._known.killable
         for number, group in enumerate(groups, 1):
             self._reruns.position = f"{number}/{len(groups)} "
             ends = list(dict.fromkeys([group[0], group[-1]]))

@@ -36,7 +36,7 @@ class Reruns:
         """Whether the test now fails without a fault, so that no rerun can show anything."""
         self._needs_recovery = False
         self.killable: Killable | None = None
-        """The value of `Trial.killable` for the reruns with a fault."""
+        """The value of `Trial.killable` for all reruns except the controls."""
 
     def prepare(self, renews_reference: bool) -> Run | None:
         """Repeat the test without a fault, to learn what differs. Return the run if it fails."""
@@ -79,7 +79,7 @@ class Reruns:
         self.recover()
         trial = Trial(self.reference.options, point, None if point is None else self.reference)
         trial.variant, trial.kill_delay = variant, delay
-        trial.killable = None if point is None else self.killable
+        trial.killable = self.killable
         run = self._run_trial(trial, f"{self.position}{point}" if point else "without a fault")
         if run.has_failed_in_teardown and trial.end.kills_processes:
             self.killable = None  # a fixture may rely on the graceful stop

@@ -1,8 +1,8 @@
 """Decides which processes a rerun kills at its end, instead of waiting for a graceful stop.
 
 A killed process cannot remove its lock or PID file, which might fail all later runs. Only an
-application that has already recovered from a crash is therefore killed. Runs without a fault, such
-as the controls that end each exploration, stop it gracefully, so that it still cleans up.
+application that has already recovered from a crash is therefore killed. The first run of a test and
+its controls, which come last, stop it gracefully, so that it still cleans up.
 """
 
 from __future__ import annotations

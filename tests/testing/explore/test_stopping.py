@@ -67,7 +67,7 @@ def test_process_is_killed_once_it_has_recovered_from_a_crash(explore_service, p
     result, ends = explore_service("takes over", repeats=2)
     result.assert_outcomes(passed=2)
     # Two runs without a fault, a lost ack, a crash with its second start, and the control.
-    assert (ends[:6], ends[6:]) == ("ssskks", "sskkks")
+    assert (ends[:6], ends[6:]) == ("ssskks", "skkkks")
     assert not (pytester.path / "lock").exists()
 
 
