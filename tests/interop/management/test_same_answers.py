@@ -114,6 +114,7 @@ def busy(real: ManagedServer, ours: ManagedServer) -> Iterator[None]:
             connection = closing.enter_context(pika.BlockingConnection(parameters))
             channel = connection.channel()
             channel.queue_declare("busy", exclusive=True)
+            closing.callback(channel.queue_delete, "busy")  # RabbitMQ does so only after the close
             channel.confirm_delivery()
             channel.basic_qos(prefetch_count=5)
             channel.basic_publish("", "busy", b"x")
