@@ -39,9 +39,9 @@ def begin(trial: Trial, pause: Callable[[float], object]) -> None:
                 application.used |= application.older - (usual.older - usual.used)
                 trial._on_target(application, case, event)
                 trial._cut_off(event.seconds_from_start or 0)
+            application.broker.settler.catch_up()  # closes the sockets, so clients can notice that
+            pause(0)
 
     supervisor.on_ready = start
     trial._undo.append(lambda: setattr(supervisor, "on_ready", lambda: None))
     start()
-    application.broker.settler.catch_up()  # a client that watches its connection notices the loss
-    pause(0)

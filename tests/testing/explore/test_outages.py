@@ -45,7 +45,7 @@ class Shop:
         return self.is_up() and self.send()
 
     def retries_once(self):
-        return self.attempt() or self.attempt() or True
+        return self.send() or self.attempt() or True
 
     def skips_while_down(self):
         return not self.is_up() or self.send()
