@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from minibroker.common.real_time import drain_timeout, monotonic
+from minibroker.common.signals import raised_by_signal_handler
 
 from .. import exceptions
 from ..protocol import deadlines
@@ -328,8 +329,10 @@ class SocketConnection:
         self._wrote = True
         try:
             return self._sender.push()
-        except OSError:  # reported by the blocking send that follows
-            return False
+        except OSError as error:
+            if raised_by_signal_handler(error):
+                raise
+            return False  # the blocking send that follows reports it
 
     def _should_batch(self) -> bool:
         """Return whether to hold a confirm-mode publish for the current batch.
@@ -364,6 +367,8 @@ class SocketConnection:
                     if self._sender.push():
                         return True
             except OSError as error:
+                if raised_by_signal_handler(error):
+                    raise
                 self._on_send_failed(error)
             self.protocol.ensure_open()
             if self._reader_lock.try_acquire():
@@ -446,12 +451,12 @@ class SocketConnection:
                     self._on_data(received[0])
                 elif sizes:
                     self._on_body_data(sizes[0])
-            except OSError as error:
+            except BaseException as error:
+                if not isinstance(error, OSError) or raised_by_signal_handler(error):
+                    if received or sizes:  # it is unknown how much of the data was parsed
+                        self._on_lost(InterruptedError("a signal interrupted a read"))
+                    raise
                 self._on_lost(error)
-            except BaseException:  # raised by a signal handler
-                if received or sizes:  # it is unknown how much of the data was parsed
-                    self._on_lost(InterruptedError("a signal interrupted a read"))
-                raise
             finally:
                 self._reading = False
             if (on_events := self.on_events) is not None and (self._inbox or self._urgent):
