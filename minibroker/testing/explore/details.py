@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ...model.message import Message
 from ...processes.readiness import BEFORE_OUTPUT
+from ..formatting import section
 from .evidence import Cause, Run, name_of
 from .output import UsualOutput
 from .trial import Trial
@@ -17,7 +18,7 @@ BRIEF_FAILURE_LINES, BRIEF_OUTPUT_LINES = 4, 3
 MIN_LINES = 2
 """The lines that remain of each section if a report is too long."""
 MAX_WIDTH = 200
-FAILED = "The test failed with:"
+FAILED, STACKS = "The test failed with", "Stacks when the rerun was ended"
 
 
 @dataclass(slots=True)
@@ -38,7 +39,7 @@ class Section:
             lines[0] = f"... {lines[0].lstrip()}"
         if start + self.count < len(self.lines):
             lines[-1] += " ..."
-        return [self.title, *(f"  {each}" for each in lines)] if lines else []
+        return section(self.title, lines)
 
 
 def _tail(title: str, lines: list[str], count: int) -> Section:
@@ -56,19 +57,19 @@ class Details:
         self._usual = UsualOutput("\n".join([usual.test_output, *usual.outputs.values()]))
         messages = dict.fromkeys([trial.target_message, cause.message or trial.target_message])
         self._histories = [_history_of(trial, each) for each in messages if has_history]
-        ended = {each._command for each in trial.end.exited}
+        exited = {each._command for each in trial.end.exited}
+        is_missing = bool(trial.end.missing)
         self._errors = {
-            f"of {command}": self._usual.last_error(
-                text, bool(command in ended or self._end.missing)
-            )
+            command: self._usual.last_error(text, is_fatal=command in exited or is_missing)
             for command, text in trial.end.outputs.items()
         }
-        if not run.is_command:
-            self._errors["in the log"] = self._usual.last_error(trial.end.test_output, False)
 
     def errors(self) -> list[str]:
-        """Return the application's last exception, for each process that has one."""
-        sections = (Section(f"Last exception {name}:", it) for name, it in self._errors.items())
+        """Return the application's last exception, for each process and for pytest's log."""
+        sections = [Section(f"Last exception of {it}", lines) for it, lines in self._errors.items()]
+        if not self._run.is_command:
+            logged = self._usual.last_error(self._end.test_output, is_fatal=False)
+            sections.append(Section("Last exception in the log", logged))
         return list(map(clip, _lines_of(sections)))
 
     def full(self) -> list[str]:
@@ -77,11 +78,11 @@ class Details:
         if run.is_command:
             return _lines_of(self._brief_sections())
         outputs = (
-            _tail(f"Output of {command} after the fault:", text.splitlines(), MAX_OUTPUT_LINES)
+            _tail(f"Output of {command} after the fault", text.splitlines(), MAX_OUTPUT_LINES)
             for command, text in self._end.outputs.items()
         )
         failures = Section(FAILED, "\n".join(run.failures).splitlines())
-        stacks = Section("Stacks when the rerun was ended:", run.stacks.text.splitlines())
+        stacks = Section(STACKS, run.stacks.text.splitlines())
         return _lines_of([*self._histories, failures, *outputs, stacks])
 
     def brief(self, max_lines: int) -> list[str]:
@@ -96,8 +97,8 @@ class Details:
 
     def _brief_sections(self) -> list[Section]:
         run = self._run
-        histories = (Section(it.title, it.lines, it.count, it.focus) for it in self._histories)
-        stacks = Section("Stacks when the rerun was ended:", list(run.stacks.innermost))
+        histories = [replace(each) for each in self._histories]  # `brief` shortens them
+        stacks = Section(STACKS, list(run.stacks.innermost))
         return [*histories, self._brief_failure(), *self._brief_outputs(), stacks]
 
     def _brief_failure(self) -> Section:
@@ -113,9 +114,9 @@ class Details:
 
     def _brief_outputs(self) -> Iterator[Section]:
         for command, text in self._end.outputs.items():
-            if not self._errors[f"of {command}"]:
+            if not self._errors[command]:
                 lines = self._usual.new_messages(text)
-                yield _tail(f"New output of {command} after the fault:", lines, BRIEF_OUTPUT_LINES)
+                yield _tail(f"New output of {command} after the fault", lines, BRIEF_OUTPUT_LINES)
 
 
 def clip(line: str) -> str:
@@ -135,4 +136,4 @@ def _history_of(trial: Trial, message: Message) -> Section:
         trail = broker.recorder.find_trail(message)
         steps = [] if trail is None else [step.text for step in trail.root.all_steps()]
     at_fault = next((n for n, text in enumerate(steps) if text.startswith("fault ")), 0)
-    return Section(f"History of {name_of(message)}:", steps, MAX_STEPS, at_fault)
+    return Section(f"History of {name_of(message)}", steps, MAX_STEPS, at_fault)

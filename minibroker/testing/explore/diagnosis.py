@@ -28,7 +28,7 @@ DROPPED_IN_OUTAGE = (
 BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
 )
-NOT_REPLACED = (
+NOT_RECONNECTED = (
     ". The application had not connected again when the test ended: if it keeps its connection, "
     "check that it reconnects for its next publish"
 )
@@ -195,7 +195,7 @@ def explain_caller_error(evidence: Evidence) -> Cause:
             f"check that the application's caller gets an error, or {advice}"
             f"{BACKGROUND_TASK * evidence.is_command}"
         )
-    return Cause(CALLER_ERROR, evidence.place, text + NOT_REPLACED * evidence.is_disconnected)
+    return Cause(CALLER_ERROR, evidence.place, text + NOT_RECONNECTED * evidence.is_disconnected)
 
 
 # -- lost messages

@@ -68,11 +68,7 @@ class Explorer:
         With `renews_reference`, the first run had other connections than a rerun has.
         """
         result, is_control = self._result, (only or "").partition(":")[0] == CONTROL
-        crashes = (each.name for each in FAILURES if each.is_crash)
-        if (
-            not (only or all(map(self._options.excludes_fault, crashes)))
-            and self._prover.controls()
-        ):
+        if not only and self._may_kill():
             self._reruns.killable = self._known.killable
         if (failed := self._reruns.prepare(renews_reference)) is not None:
             self._on_unrepeatable(failed)
@@ -85,6 +81,11 @@ class Explorer:
         for each in result.doubts:  # a selected fault says nothing about the other tests
             each.is_note = bool(only) and not is_control
         return result
+
+    def _may_kill(self) -> bool:
+        """Return whether the test allows crashes, and ends with a control's graceful stop."""
+        crashes = (each.name for each in FAILURES if each.is_crash)
+        return not all(map(self._options.excludes_fault, crashes)) and bool(self._prover.controls())
 
     def _explore_points(self, only: str | None) -> bool:
         """Rerun the test with each failure. Return whether there was any."""

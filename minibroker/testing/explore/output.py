@@ -36,20 +36,20 @@ class UsualOutput:
     def __init__(self, text: str) -> None:
         self._shapes = set(map(_shape, text.splitlines()))
 
-    def new_lines(self, text: str) -> list[str]:
+    def _new_lines(self, text: str) -> list[str]:
         """Return the lines of a text that are unusual."""
         return [it for it in text.splitlines() if it.strip() and _shape(it) not in self._shapes]
 
     def new_messages(self, text: str) -> list[str]:
         """Return the unusual lines, without the parts of tracebacks."""
-        return [each for each in self.new_lines(text) if not TRACEBACK_PART.match(each)]
+        return [each for each in self._new_lines(text) if not TRACEBACK_PART.match(each)]
 
     def last_error(self, text: str, is_fatal: bool) -> list[str]:
         """Return the last unusual exception that has passed through the application's own code.
 
         Libraries log the errors from which they recover, so those count only if `is_fatal`.
         """
-        found = sorted(each for each in _errors_in(text) if self.new_lines(each.text))
+        found = sorted(each for each in _errors_in(text) if self._new_lines(each.text))
         found = [each for each in found if each.frame] or found * is_fatal
         return [line for each in found[-1:] for line in (each.text, each.frame) if line]
 
