@@ -2,7 +2,7 @@
 
 An outage *in* a publish starts at that event, as other faults do. But a publisher that knows that
 it is disconnected sends nothing, so this kind starts with the test function. The broker may never
-see the publish, so that of the run without a fault takes its place as the target.
+receive the publish, so the trial's target is the same publish in the run without a fault.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ OUTLIVES_TEST = (
     "explore it, set shared_connections=True"
 )
 NEVER_RECOVERS = (
-    "the baseline accepts 'no recovery', so connections that outlive a test are spared; update it "
-    "once the application reconnects"
+    "the baseline accepts 'no recovery', so connections that outlive a test are spared; update the "
+    "baseline once the application reconnects"
 )
 STARTS_IN_TEST = (
     "an outage before the publish would prevent the start of the application: start it in a fixture"

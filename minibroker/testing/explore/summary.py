@@ -15,7 +15,10 @@ from .result import Exploration
 
 MAX_LISTED = 3
 """The items in a list of the summary, unless it is verbose."""
-NO_OUTAGES = "no outage was explored: set outages=True to find a publisher that then drops messages"
+NO_OUTAGES = (
+    "no outage was explored: set outages=True to find a publisher that drops messages while the "
+    "broker is down"
+)
 
 
 def to_record(
