@@ -152,6 +152,11 @@ def _non_empty(text: str) -> str:
     return text
 
 
+def _label(text: str) -> str:
+    """Replace invalid UTF-8, which a directory's name may contain, with question marks."""
+    return text.encode(errors="replace").decode()
+
+
 def _path(text: str) -> str:
     return expand_home(_non_empty(text))
 
@@ -273,6 +278,7 @@ OPTIONS = (
            "or none; by default the same host, at --port plus 10000"),
     Option("web-ui", _boolean, "YES", "serve the web UI even if RabbitMQ's configuration lacks its "
            "plugin, and on a free port if the default one is in use", default=False, flag=True),
+    Option("title", _label, "TEXT", "name of this broker in the web UI, shown after the login"),
     Option("management-prefix", _non_empty, "PATH", "URL path prefix for the web UI and the HTTP "
            "API, such as /rabbitmq"),
     Option("cors-origins", _origins, "ORIGINS", "comma-separated web origins whose pages may call "

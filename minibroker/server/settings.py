@@ -82,6 +82,7 @@ class ServerSettings:
         auth_backends: The backends that a login tries in turn: `"internal"` for the broker's own
             users, or an `HttpAuth`. In a pair, the first authenticates and the second authorizes.
         management_auth_backends: The backends of the HTTP API, if they differ.
+        title: The name of this broker in the web UI, shown after the login.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -151,6 +152,8 @@ class ServerSettings:
     """The backends that a login tries in turn."""
     management_auth_backends: Chain | None = None
     """The backends of the HTTP API; `None` uses `auth_backends`."""
+    title: str = ""
+    """The name of this broker in the web UI, shown after the login; empty shows none."""
 
     def __post_init__(self) -> None:
         _check_chain("auth_backends", self.auth_backends)

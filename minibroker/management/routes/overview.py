@@ -100,7 +100,10 @@ def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
 def _whoami(request: ApiRequest) -> object:
     login = request.login
     is_internal = login.chain is None or login.chain.is_internal
-    return {"name": login.name, "tags": list(login.tags), "is_internal_user": is_internal}
+    row: Row = {"name": login.name, "tags": list(login.tags), "is_internal_user": is_internal}
+    if title := request.node.settings.title:
+        row["minibroker_title"] = title
+    return row
 
 
 def _version(request: ApiRequest) -> object:
