@@ -208,8 +208,8 @@ def test_a_dead_letter_whose_original_was_evicted_is_listed_on_its_own(api, chan
     for _ in range(300):
         channel.publish("", "nowhere", b"x")
     settle(channel, "work", "reject", requeue=False)
-    [row] = api.get("/history?queue=q")["messages"]
-    assert (row["preview"], row["outcome"]) == ("old", "dead-lettered")
+    [row] = api.get("/history?search=old")["messages"]
+    assert (row["queues"], row["outcome"]) == (["q"], "dead-lettered")
     assert api.get(f"/history/%2F/{row['id']}")["publisher"] is None
 
 

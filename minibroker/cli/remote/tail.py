@@ -144,7 +144,9 @@ class Tail:
     def _print(self, rows: list[Any], limit: int) -> None:
         width, lines = terminal_width(), list[str]()
         for row in rows:
-            state = row["outcome"], row["outcomes"], row["queues"], row.get("failure")
+            # With a queue filter, a dead letter from another queue is not a change.
+            queues = None if self._filters.get("queue") else row["queues"]
+            state = row["outcome"], row["outcomes"], queues, row.get("failure")
             if self._printed.get(row["id"]) != state:
                 self._printed[row["id"]] = state
                 line = json.dumps(row) if self._as_json else format_line(row, width)

@@ -18,10 +18,12 @@ MAX_COMPARISONS = 2000
 def failure_of(journey: Journey, outcome: str) -> Failure | None:
     """Return the latest exception of a journey, unless a later attempt has succeeded."""
     for trail in reversed(journey.trails):
-        if reports := journey.viewer.reports(trail):
+        if reports := journey.reports(trail):
             return reports[-1][0].failure
         if trail.copy is not None and trail.copy.failure is not None:
-            return None if outcome == "acked" else trail.copy.failure
+            # An ack in the dead-letter queue is not a successful attempt.
+            has_succeeded = outcome == "acked" and journey.queue in {"", trail.copy.queue}
+            return None if has_succeeded else trail.copy.failure
     message = journey.first.message
     if outcome == "acked" and ORIGINAL_QUEUE in message.headers:  # a dead letter that was resent
         return None

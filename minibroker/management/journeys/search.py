@@ -27,6 +27,7 @@ class Query:
     content: MessageFilter
     queue: str
     outcome: str
+    """An outcome in `queue`, or in any queue if that is empty."""
     _has_content: bool = field(init=False)
     _by_course: dict[Hashable, bool] = field(init=False, default_factory=dict)
     """The result of `_matches_course` for each sequence of steps. Most messages share a few."""
@@ -66,7 +67,7 @@ class Query:
     def _matches_course(self, journey: Journey) -> bool:
         if self.queue and self.queue not in journey.queues():
             return False
-        return not self.outcome or self.outcome in outcomes_of(journey)[1]
+        return not self.outcome or self.outcome in outcomes_of(journey.within(self.queue))[1]
 
 
 @dataclass(slots=True)

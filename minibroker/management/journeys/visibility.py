@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ...errors import AccessRefused
 from ...history import Step, Trail
 from ...history.records import TaskReport
+from ...jobs.names import is_retry_queue
 from ...model.access import Access
 from ...model.message import Message
 from ...model.vhost import VHost
@@ -102,11 +103,39 @@ class Journey:
     trails: list[Trail]
     """The visible trails, each before its dead letters. Never empty."""
     viewer: Viewer
+    queue: str = ""
+    """If set, outcomes and failures describe only this queue. See `within`."""
 
     @property
     def first(self) -> Trail:
         """The trail whose message represents the journey."""
         return self.trails[0]
+
+    def within(self, queue: str) -> Journey:
+        """Return the part of the journey in one of its `queues`, or all of it for "".
+
+        That part consists of the trails that reached the queue, and their direct dead letters.
+        """
+        if not queue:
+            return self
+        part = Journey(self.root, [], self.viewer, queue)
+        for trail in self.trails:
+            if any(map(part.covers, [*queues_of(trail), source_queue(trail)])):
+                part.trails.append(trail)
+        return part
+
+    def covers(self, queue: str) -> bool:
+        """Return whether a queue counts for the outcome. A work queue includes its retry queues."""
+        if self.queue and queue != self.queue and not is_retry_queue(queue, self.queue):
+            return False
+        return not queue or self.viewer.may_read(queue)
+
+    def reports(self, trail: Trail) -> list[tuple[TaskReport, Trail]]:
+        """Return a task's visible reports, unless only other queues have delivered the task."""
+        deliveries = (step.queue for step in trail.steps if step.what == "delivered")
+        if not trail.reports or (self.queue and self.queue not in deliveries):
+            return []
+        return self.viewer.reports(trail)
 
     def shows(self, step: Step) -> bool:
         """Return whether the user may see a step of one of the visible trails."""
@@ -134,6 +163,12 @@ def first_queues(trail: Trail) -> tuple[str, ...]:
     if trail.published is not None:
         return trail.published.queues
     return () if trail.death is None else trail.death.to
+
+
+def source_queue(trail: Trail) -> str:
+    """Return the queue that a dead letter or a worker's copy came from, or else ""."""
+    cause = trail.copy or trail.death
+    return "" if cause is None else cause.queue
 
 
 def queues_of(trail: Trail) -> dict[str, None]:

@@ -116,7 +116,7 @@ def _list(request: ApiRequest) -> object:
     return answer | {
         "matched": len(found.roots),
         "partial": found.stopped_at is not None,
-        "messages": [_row(each) for each in journeys if each is not None],
+        "messages": [_row(each, query.queue) for each in journeys if each is not None],
     }
 
 
@@ -174,10 +174,12 @@ def _has_lost_changes(now: Snapshot, since: int) -> bool:
     return bool(oldest and oldest[0].number > since + 1)
 
 
-def _row(journey: Journey, with_traceback: bool = False) -> Row:
+def _row(journey: Journey, queue: str = "", with_traceback: bool = False) -> Row:
+    """Describe a journey. With `queue`, its outcomes and its failure are those in that queue."""
     trail = journey.first
     message, properties = trail.message, trail.message.properties
-    outcome, outcomes = outcomes_of(journey)
+    part = journey.within(queue)
+    outcome, outcomes = outcomes_of(part)
     return {
         "id": journey.root.number,
         "revision": journey.revision(),
@@ -195,7 +197,7 @@ def _row(journey: Journey, with_traceback: bool = False) -> Row:
         "preview": preview(properties, message.body),
         "task": task_of(properties, message.body),
         **({"control": True} if _is_control_traffic(trail) else {}),
-        **failure_row(failure_of(journey, outcome), with_traceback),
+        **failure_row(failure_of(part, outcome), with_traceback),
         **refusal_row(journey),
     }
 

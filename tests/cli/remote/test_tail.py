@@ -130,6 +130,21 @@ def test_a_message_is_printed_again_only_when_its_outcome_changes(cli, channel, 
 
 
 @pytest.mark.integration
+def test_a_queue_filter_follows_only_the_outcome_in_that_queue(cli, channel, between_polls):
+    to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    channel.declare_queue("dead")
+    channel.declare_queue("audit", arguments=to_dead)
+    for queue in ("jobs", "audit"):
+        channel.bind_queue(queue, "amq.fanout", "")
+    channel.publish("amq.fanout", "", b"x")
+    between_polls(
+        lambda: channel.get("jobs", no_ack=True),
+        lambda: channel.reject(channel.get("audit").entry.tag, requeue=False),
+    )
+    assert [line.split()[2] for line in cli("tail", "--queue", "jobs")] == ["ready", "acked"]
+
+
+@pytest.mark.integration
 def test_a_burst_is_printed_in_pages_and_an_overflow_is_reported(
     cli, channel, between_polls, monkeypatch
 ):

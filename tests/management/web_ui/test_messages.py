@@ -123,3 +123,13 @@ def test_the_view_explains_how_to_turn_the_history_on(open_page):
     with Broker() as broker, broker.listen(management=0) as server:
         page = open_page(f"{server.management_url}/#/messages")
         expect(page.get_by_text("minibroker serve --history")).to_be_visible()
+
+
+def test_a_queue_shows_its_own_outcome_after_a_fanout(open_page, url, channel, publish):
+    channel.declare_queue("audit")
+    for queue in ("jobs", "audit"):
+        channel.bind_queue(queue, "amq.fanout", "")
+    publish("", b"x", "amq.fanout")
+    channel.get("jobs", no_ack=True)
+    for view, outcome in ("queues/%2F/jobs", "acked"), ("messages?queue=audit", "ready"):
+        expect(rows(open_page(f"{url}/#/{view}")).locator(".row-state")).to_have_text([outcome])
