@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from ...common.advice import closest_match
 from ...history import Step, Trail
-from ...history.records import Failure
-from ...jobs.headers import ORIGINAL_QUEUE
+from ...history.records import Failure, WorkerCopy
+from ...jobs.headers import EXCEPTION_TYPE, ORIGINAL_QUEUE
 from ...model.message import Message
-from ..task_reports import carried_failure
+from ..task_reports import MAX_EXCEPTION, carried_failure
+from ..tasks import shortened
 from ..to_json import Row
-from .visibility import Journey, Viewer
+from .visibility import Journey, Viewer, queues_of
 
 MAX_COMPARISONS = 2000
 """The number of name comparisons after which a request starts no further suggestion."""
@@ -28,6 +29,29 @@ def failure_of(journey: Journey, outcome: str) -> Failure | None:
     if outcome == "acked" and ORIGINAL_QUEUE in message.headers:  # a dead letter that was resent
         return None
     return carried_failure(message)
+
+
+def failed_jobs_row(journey: Journey) -> Row:
+    """Return the `failed_jobs` field of a message's row, or no field if no job has failed.
+
+    It lists a `Worker`'s dead letters, except those that were returned to their work queue.
+    """
+    jobs = [
+        _failed_job(trail, copy)
+        for trail in journey.trails
+        if (copy := trail.copy) and copy.cause == "failed" and copy.queue not in queues_of(trail)
+    ]
+    return {"failed_jobs": jobs} if jobs else {}
+
+
+def _failed_job(letter: Trail, copy: WorkerCopy) -> Row:
+    failure = copy.failure
+    return {
+        "queue": copy.queue,
+        "time": letter.steps[0].time,
+        "exception_type": failure and letter.message.headers[EXCEPTION_TYPE],
+        "exception": failure and shortened(failure.exception, MAX_EXCEPTION),
+    }
 
 
 def searchable_messages(journey: Journey) -> list[Message]:

@@ -19,7 +19,7 @@ from ..errors import ApiError, bad_request
 from ..from_json import is_number
 from ..journeys.celery_tasks import attach_reports
 from ..journeys.clearing import dismiss_unroutable, remove_journey
-from ..journeys.failures import failure_of, refusal_row, report_steps
+from ..journeys.failures import failed_jobs_row, failure_of, refusal_row, report_steps
 from ..journeys.outcomes import OUTCOMES, outcomes_of
 from ..journeys.search import Matches, Query, changed_since, search, visible_roots
 from ..journeys.unknown_results import queues_without_results
@@ -198,6 +198,7 @@ def _row(journey: Journey, queue: str = "", with_traceback: bool = False) -> Row
         "task": task_of(properties, message.body),
         **({"control": True} if _is_control_traffic(trail) else {}),
         **failure_row(failure_of(part, outcome), with_traceback),
+        **failed_jobs_row(part),
         **refusal_row(journey),
     }
 

@@ -6,7 +6,7 @@ import { deadLetterTarget, settingsOf } from "./features.js";
 // there is only one per exchange.
 const MAX_WORK = 30_000;
 // A `Worker` publishes its dead letters itself, so only the name identifies their queue.
-const WORKER_SUFFIX = ".dead";
+export const WORKER_SUFFIX = ".dead";
 
 export const exchangeId = (name) => `exchange ${name}`;
 export const queueId = (name) => `queue ${name}`;

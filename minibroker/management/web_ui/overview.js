@@ -3,7 +3,7 @@
 import { charts, SAMPLES } from "./chart.js";
 import { CLIENT_ERRORS } from "./client_errors.js";
 import { emptyState, searchBox } from "./components.js";
-import { routesByVhost } from "./dead_letters.js";
+import { routesByVhost, WORKER_SUFFIX } from "./dead_letters.js";
 import { count, h } from "./dom.js";
 import { Flow } from "./flow.js";
 import { enableButton } from "./task_events.js";
@@ -25,7 +25,9 @@ const UNROUTABLE = "history?outcome=unroutable&control=hide&count=200";
 const FAILED = "history?outcome=failed&count=200";
 const UNKNOWN_RESULTS = "celery/unknown-results";
 
-// Searching the history slows a busy broker down, so only a broker with Celery's exchanges is searched for failed tasks.
+// Searching the history slows a busy broker down, so it is searched for failures only if the broker has Celery's
+// exchanges or has received a `Worker`'s dead letter.
+const hasFailedJobs = ({ name, messages, message_stats: stats }) => name.endsWith(WORKER_SUFFIX) && (messages > 0 || stats?.publish > 0);
 const isCeleryExchange = ({ name }) => name === "celery" || name === "celeryev" || name.endsWith(".pidbox");
 
 // Returns the `Routes` of each virtual host, which are rebuilt only when a response has changed.
@@ -99,7 +101,9 @@ export const overview = {
   title: () => "Overview",
   paths(_, page) {
     const hasUnroutable = unroutableCount(page.data(OVERVIEW) ?? {}) > 0;
-    const searches = [hasUnroutable && UNROUTABLE, page.data(EXCHANGES)?.some(isCeleryExchange) && [FAILED, UNKNOWN_RESULTS]].flat().filter(Boolean);
+    const hasCelery = page.data(EXCHANGES)?.some(isCeleryExchange);
+    const mayHaveFailures = hasCelery || page.data(QUEUES)?.some(hasFailedJobs);
+    const searches = [hasUnroutable && UNROUTABLE, mayHaveFailures && FAILED, hasCelery && UNKNOWN_RESULTS].filter(Boolean);
     return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, INACTIVE, CLIENT_ERRORS, ...searches];
   },
   show(page) {

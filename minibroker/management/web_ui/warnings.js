@@ -5,13 +5,14 @@
 
 import { clientName, errorsUrl, lastTime, refusedUrl } from "./client_errors.js";
 import { badge, nameLink } from "./components.js";
+import { WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, exchangeName, h, viewUrl } from "./dom.js";
 import { icon } from "./icons.js";
 import { discardedText, historyUrl } from "./message_parts.js";
 
 const MAX_ITEMS = 4; // shown per entry
 const LEVELS = { bad: "Failure", warn: "Warning", info: "Note" };
-const RECENT = 600_000; // milliseconds for which dropped messages and failed tasks count as current
+const RECENT = 600_000; // milliseconds for which dropped messages and failed work count as current
 const ERROR_KINDS = { channel: "channel error", connection: "connection error", login: "failed login" };
 // These store retained messages, wills, and messages for clients that are offline.
 const MQTT_QUEUE = /^mqtt-(retained|will-|subscription-)/;
@@ -90,20 +91,37 @@ function recentErrors(errors) {
   });
 }
 
-// `history` is the API's list of the newest failed messages, which includes a `Worker`'s dead letters.
-function failedTasks(overview, history) {
-  const rows = (history?.messages ?? []).filter((each) => each.task?.framework === "celery");
-  if (rows.length === 0) return null;
-  const byName = new Map();
-  for (const row of rows) byName.set(row.task.name, [...(byName.get(row.task.name) ?? []), row]);
-  const toItem = ([name, [{ vhost, id, time, failure }, ...older]]) =>
-    eventItem(viewUrl("messages", vhost, id), failure ? `${name}: ${failure.exception}` : name, older.length + 1, time);
+// The kinds of failed work. `failuresIn(row)` returns the failures in a row of the history, each with the key of its `group`.
+const FAILED_WORK = [
+  { noun: "Celery task", action: "Show tasks", failuresIn: celeryFailures },
+  { noun: "job", action: "Show jobs", failuresIn: workerFailures },
+];
+
+function celeryFailures({ vhost, id, time, task, failure }) {
+  if (task?.framework !== "celery") return [];
+  return [{ group: task.name, name: task.name, exception: failure?.exception, time, href: viewUrl("messages", vhost, id) }];
+}
+
+function workerFailures({ vhost, failed_jobs: jobs = [] }) {
+  return jobs.map(({ queue, time, exception, exception_type: type }) => {
+    const deadLetters = { vhost, outcome: "failed", routing_key: queue + WORKER_SUFFIX, ...(type && { header: `x-exception-type=${type}` }) };
+    return { group: JSON.stringify([vhost, queue, type]), name: queue, exception, time, href: historyUrl(deadLetters) };
+  });
+}
+
+// `history` is the API's list of the newest failed messages. Each group is represented by its newest failure.
+function failedWork(overview, history, { noun, action, failuresIn }) {
+  const failures = (history?.messages ?? []).flatMap(failuresIn).sort((one, other) => other.time - one.time);
+  if (failures.length === 0) return null;
+  const groups = new Map();
+  for (const each of failures) groups.set(each.group, [...(groups.get(each.group) ?? []), each]);
+  const toItem = ([{ name, exception, time, href }, ...older]) => eventItem(href, exception ? `${name}: ${exception}` : name, older.length + 1, time);
   const now = overview.queue_totals?.messages_details?.samples?.[0]?.timestamp;
   return {
-    level: now - rows[0].time > RECENT ? "info" : "warn",
-    title: `${history.next === null ? "" : "At least "}${count(rows.length, "Celery task")} failed`,
-    action: [historyUrl({ outcome: "failed" }), "Show tasks"],
-    ...itemsOf([...byName], toItem),
+    level: now - failures[0].time > RECENT ? "info" : "warn",
+    title: `${history.next === null ? "" : "At least "}${count(failures.length, noun)} failed`,
+    action: [historyUrl({ outcome: "failed" }), action],
+    ...itemsOf([...groups.values()], toItem),
   };
 }
 
@@ -187,7 +205,7 @@ export function warnings({ overview, history, isLoading, errors, failed, unknown
     ...alarms(nodes),
     isLoading ? null : unroutable(overview, history),
     ...recentErrors(errors),
-    failedTasks(overview, failed),
+    ...FAILED_WORK.map((kind) => failedWork(overview, failed, kind)),
     ...unknown.map(unknownResults),
     inactiveSettings(inactive),
     missingTargets(vhosts),
