@@ -34,7 +34,7 @@ from ..management.definitions import (
     import_definitions,
 )
 from ..node.definitions import read_file
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 from ..shared import stop_if_idle
 from ..storage.inspection.scratch_copy import ScratchCopy
 from ..storage.segments.segment import has_older_format

@@ -13,7 +13,7 @@ from ..common.userfiles import absolute_path
 from ..container import project_control
 from ..container.compose.discovery import project_files, variant_of
 from ..errors import LogLocked
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -11,7 +11,8 @@ import sys
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from ..node.option_table import OPTIONS, OptionError
+from ..node.option_error import OptionError
+from ..node.option_table import OPTIONS
 from ..node.process import CANNOT_START, BrokerProcess, NodeManager, serve
 from . import setup_options
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..container import compose
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 
 if TYPE_CHECKING:
     from ..container.description import Container

@@ -20,7 +20,7 @@ from ..container.project_broker import ProjectBroker
 from ..container.server_process import StartupError
 from ..container.setup.run_broker import serve_options
 from ..container.setup.serving import own_settings
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 from ..node.process import CANNOT_START
 from . import serve, setup_options
 

@@ -14,7 +14,7 @@ from typing import Any
 from ..admin.projects import Project
 from ..node.config import ServeConfig
 from ..node.listeners import ready_lines
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 from ..shared.file_events import wait_for_file
 from ..storage.segments.segment import is_segment
 from .description import Container

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from ..node.option_table import OptionError
+from ..node.option_error import OptionError
 from ..node.options import collect
 from ..node.process import SWITCH_INTERVAL, BrokerProcess, set_up_process
 from ..testing import TestBroker

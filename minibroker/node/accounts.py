@@ -10,7 +10,8 @@ from typing import Any
 from ..broker.broker import Broker
 from ..management.to_json import VERBS
 from ..model.access import Permissions
-from .option_table import OptionError, parse_name
+from .option_error import OptionError
+from .option_table import parse_name
 
 logger = logging.getLogger("minibroker.serve")
 

@@ -16,7 +16,7 @@ from ..management.definitions import (
     read_definitions,
 )
 from ..management.definitions.reading import MAX_FILE_SIZE
-from .option_table import OptionError
+from .option_error import OptionError
 
 logger = logging.getLogger("minibroker.serve")
 

@@ -16,7 +16,7 @@ from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
 from ..testing.waiting.heartbeats import send_heartbeats
 from .config import ServeConfig
-from .option_table import OptionError
+from .option_error import OptionError
 
 MARKER_FILE = "minibroker-test.json"
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from ..server.protocols import AMQP, MANAGEMENT, PROTOCOLS, ListenerProtocol
 from .config import ListenerConfig, Origin, TLSOptions
-from .option_table import LISTEN, OptionError
+from .option_error import OptionError
+from .option_table import LISTEN
 from .ports import PortMap
 
 MAX_PORT = 65_535

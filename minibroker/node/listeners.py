@@ -16,7 +16,7 @@ from ..server.protocols import AMQP, MANAGEMENT, METRICS, PROTOCOLS, ListenerPro
 from ..server.sockets import is_loopback
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
 from .config import ListenerConfig, ServeConfig, TLSOptions
-from .option_table import OptionError
+from .option_error import OptionError
 
 if TYPE_CHECKING:
     from ..management.application import Control  # needs an optional dependency

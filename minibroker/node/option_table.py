@@ -28,10 +28,6 @@ LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::
 INVALID_PID = "expected a process ID greater than 1 (processes 0 and 1 never exit)"
 
 
-class OptionError(ValueError):
-    """An option is invalid. The message names the option, its origin and its value."""
-
-
 @dataclass(frozen=True, slots=True)
 class Option:
     """One option of `minibroker serve`. `name` is both its flag (without `--`) and its file key."""

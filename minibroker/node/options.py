@@ -20,7 +20,8 @@ from ..server.settings import MECHANISMS, ServerSettings
 from .accounts import accounts_of
 from .config import ListenerConfig, Origin, ServeConfig
 from .listener_options import ListenerOptions, from_table
-from .option_table import INVALID_PID, LISTEN, OPTIONS, PROFILE_SETTINGS, USER, Option, OptionError
+from .option_error import OptionError
+from .option_table import INVALID_PID, LISTEN, OPTIONS, PROFILE_SETTINGS, USER, Option
 from .rabbitmq_conf import SHARED_KEYS, Configuration, translate
 from .rabbitmq_conf.files import Sources, read_sources
 from .rabbitmq_conf.listeners import management_bypasses_web_mqtt_port

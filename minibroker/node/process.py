@@ -32,7 +32,7 @@ from .accounts import apply_accounts
 from .config import ServeConfig
 from .listeners import Listeners, addresses_of, ready_lines
 from .memory import MemoryLimit
-from .option_table import OptionError
+from .option_error import OptionError
 from .options import collect, unknown_variable_warnings
 from .ports import ports_of
 from .startup import prepare

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .option_table import OptionError
+from .option_error import OptionError
 
 _kernel: Any = None
 """`kernel32` on Windows, `None` elsewhere."""

@@ -13,7 +13,7 @@ from minibroker.admin.api import Api
 from minibroker.cli import main
 from minibroker.management import serve
 from minibroker.node.definitions import import_files
-from minibroker.node.option_table import OptionError
+from minibroker.node.option_error import OptionError
 from minibroker.node.options import collect
 from minibroker.node.startup import prepare
 from minibroker.wire.amqp import spec

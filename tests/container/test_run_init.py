@@ -12,7 +12,7 @@ from minibroker.container.setup import init_script
 from minibroker.container.setup.init_script import InitScript, busy_processes
 from minibroker.container.setup.local_container import LocalContainer
 from minibroker.container.setup.option_values import parse_copy
-from minibroker.node.option_table import OptionError
+from minibroker.node.option_error import OptionError
 from minibroker.node.options import collect
 from minibroker.processes.table import Process, session_processes
 

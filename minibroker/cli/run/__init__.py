@@ -13,7 +13,7 @@ from ...container.rabbitmq_tools.launchers import TOOLS, tool_command
 from ...container.server_process import ServerProcess, StartupError
 from ...container.setup.run_broker import report
 from ...container.setup.sequence import running_broker
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...node.process import CANNOT_START
 from ...processes.foreground import SIGNAL_STATUS, CannotRun, run_command
 from ...processes.readiness import NotReady

@@ -14,7 +14,7 @@ from ...container.rabbitmq_tools.errors import Failure
 from ...container.rabbitmq_tools.nodes import NodeDirectory
 from ...container.setup.run_broker import report
 from ...node.listener_options import MAX_PORT
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...processes.addresses import Subscriptions
 from ...processes.group import Command, ProcessGroup, describe_exit
 from ...processes.readiness import Readiness

@@ -17,7 +17,8 @@ from ...container.reruns import CommandRunner
 from ...container.server_thread import ServerThread
 from ...container.setup.option_values import concealed
 from ...container.setup.run_broker import report, serve_options
-from ...node.option_table import OPTIONS, OptionError
+from ...node.option_error import OptionError
+from ...node.option_table import OPTIONS
 from ...testing.explore.baseline import Baseline, open_baseline
 from ...testing.explore.explorer import Explorer, Knowledge
 from ...testing.explore.findings import COMMAND

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from ...common.extras import install_command
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 
 if TYPE_CHECKING:
     from .translation import Translation

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ...common.userfiles import absolute_path
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .source import Budget, ProjectTooLarge, Source
 from .variables import chain, read_env_file
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .dockerfile_syntax import Instruction, expand, instructions, split_words
 from .filesystem import container_path
 from .images import Image

@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .source import Source
 from .text_files import shown
 

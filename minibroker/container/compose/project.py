@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .discovery import DEFAULT_NAMES, project_files, with_env_files
 from .documents import read_documents
 from .section import Layer, Section

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .documents import Replacement
 from .source import Source
 from .text_files import shown

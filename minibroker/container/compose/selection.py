@@ -7,7 +7,7 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 
 from ...common.advice import list_choices
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from . import NoService
 from .project import Project
 from .service import Service

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .dockerfile import Dockerfile
 from .filesystem import container_path
 from .images import Image

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from ...common.userfiles import read_text
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 
 MAX_LENGTH = 1 << 20
 """Maximum number of characters in a file."""

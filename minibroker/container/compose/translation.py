@@ -14,7 +14,8 @@ from ...common.safe_text import printable
 from ...common.text_values import split_commas
 from ...common.userfiles import parse_toml, read_text
 from ...model.profile import is_floating, profile_option_for
-from ...node.option_table import OPTIONS, OptionError
+from ...node.option_error import OptionError
+from ...node.option_table import OPTIONS
 from ..description import CONFIG, Container, Script
 from .filesystem import ENABLED_PLUGINS, is_within
 from .images import BITNAMI_SCRIPTS

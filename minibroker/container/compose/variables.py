@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import cast
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from .source import Source
 from .text_files import shown
 

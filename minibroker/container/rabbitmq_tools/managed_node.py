@@ -19,7 +19,8 @@ from urllib.parse import urlsplit
 
 from ...broker.broker import Broker
 from ...errors import LogError, LogLocked, MiniBrokerError
-from ...node.option_table import OPTIONS, OptionError
+from ...node.option_error import OptionError
+from ...node.option_table import OPTIONS
 from ...node.ports import CONTROL, Ports, ports_of, with_previous_ports
 from ...node.process import BrokerProcess, NodeManager
 from ...node.rabbitmq_conf.directory import Directory

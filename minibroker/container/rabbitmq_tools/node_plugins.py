@@ -6,7 +6,7 @@ import logging
 import os
 from contextlib import suppress
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...node.options import collect
 from ...node.plugins import DEFAULT_PLUGINS, read_plugins, with_dependencies
 from ...node.ports import Ports, with_previous_ports

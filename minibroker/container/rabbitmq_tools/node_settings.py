@@ -19,7 +19,7 @@ from ...common.process_memory import available_memory, release_free_memory
 from ...management.process import memory_used
 from ...model.alarm import ProcessAlarm
 from ...model.flow_control import DISK_WATERMARK, MEMORY_WATERMARK
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...node.process import BrokerProcess
 from .endpoint import Request
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...processes.group import guarding
 from ...processes.stopping import stop_processes
 from ...processes.table import Process, session_processes

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ..description import Mount, Script
 
 

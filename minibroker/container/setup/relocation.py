@@ -16,7 +16,7 @@ from functools import cached_property
 from pathlib import Path, PurePosixPath
 
 from ...node.container_view import ContainerView
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...server.protocols import PROTOCOLS
 from ..rabbitmq_tools.launchers import TOOLS
 from .shell_words import COMMENT, Word, split_script

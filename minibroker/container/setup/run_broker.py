@@ -15,7 +15,8 @@ from ...common.safe_text import safe_message
 from ...management.hosted_app import ensure_installed
 from ...model.users import GUEST
 from ...node.config import ServeConfig
-from ...node.option_table import OPTIONS, OptionError
+from ...node.option_error import OptionError
+from ...node.option_table import OPTIONS
 from ...node.options import collect
 from ...processes.addresses import address_variables
 from ...server.protocols import PROTOCOLS

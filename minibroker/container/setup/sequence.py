@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...node.container_view import BROKER_FILE
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...node.options import collect, is_own_file
 from ..description import CONFIG, Container, Script
 from ..server_process import ServerHost

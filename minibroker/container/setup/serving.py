@@ -20,7 +20,7 @@ from ...common.stop_flag import StopFlag
 from ...node import logging_setup
 from ...node.config import ServeConfig
 from ...node.listeners import ready_lines
-from ...node.option_table import OptionError
+from ...node.option_error import OptionError
 from ...node.options import PREFIX, collect
 from ...node.supervision import Parent, ReadyFile
 from ...processes.signals import SIGHUP, STOP_SIGNALS

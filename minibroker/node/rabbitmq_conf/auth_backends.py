@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Literal
 
 from ...server.settings import Backend
-from ..option_table import OptionError
+from ..option_error import OptionError
 from ..plugins import PROVIDERS
 from .configuration import Configuration, Remedy
 from .logins import check_password

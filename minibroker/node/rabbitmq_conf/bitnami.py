@@ -16,7 +16,8 @@ from pathlib import Path
 from ...common.userfiles import read_text
 from ...model.users import GUEST
 from ..accounts import DefaultUser
-from ..option_table import OptionError, parse_name
+from ..option_error import OptionError
+from ..option_table import parse_name
 from .syntax import Entry
 
 PREFIX = "RABBITMQ_"

@@ -12,7 +12,7 @@ from ...server.protocols import ListenerProtocol
 from ...server.settings import NO_TIMEOUT
 from ..accounts import DefaultUser
 from ..config import ServeConfig
-from ..option_table import OptionError
+from ..option_error import OptionError
 from .directory import Directory
 from .syntax import Entry
 

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from ...model.users import GUEST
 from ...server.protocols import BY_PLUGIN, MANAGEMENT, OPTIONAL_SECTIONS, PROTOCOLS
-from ..option_table import OptionError
+from ..option_error import OptionError
 from .syntax import Entry
 from .terms import Term, parse_file, parse_term
 

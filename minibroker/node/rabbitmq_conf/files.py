@@ -12,7 +12,7 @@ from pathlib import Path
 
 from ...common.userfiles import read_text
 from ..container_view import ContainerView
-from ..option_table import OptionError
+from ..option_error import OptionError
 from . import bitnami, erlang
 from .bitnami import BitnamiVariables
 from .directory import Directory

@@ -18,7 +18,8 @@ from ...server.protocols import (
     ListenerProtocol,
 )
 from ..config import ListenerConfig
-from ..option_table import LOOPBACK_HOSTS, OptionError
+from ..option_error import OptionError
+from ..option_table import LOOPBACK_HOSTS
 from .configuration import Configuration, Table
 from .logins import check_password, disable_certificate_logins
 from .plugins import Plugins

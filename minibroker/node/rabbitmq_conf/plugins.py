@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 
 from ...server.protocols import BY_PLUGIN
-from ..option_table import OptionError
+from ..option_error import OptionError
 from ..plugins import PROVIDERS, SUPPORTED, plugin_names, unsupported_warning
 from .configuration import Configuration
 from .syntax import Entry

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ..option_table import OptionError
+from ..option_error import OptionError
 
 MAX_SUBSTITUTED = 250_000
 """Maximum number of characters that all `$(NAME)` references of a configuration may insert.

@@ -5,7 +5,7 @@ import pytest
 
 from minibroker.cli import serve
 from minibroker.container import compose
-from minibroker.node.option_table import OptionError
+from minibroker.node.option_error import OptionError
 
 
 class Project:

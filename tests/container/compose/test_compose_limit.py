@@ -9,7 +9,7 @@ import pytest
 from minibroker.container.compose import source
 from minibroker.container.compose.section import Section
 from minibroker.container.compose.source import Budget, Source
-from minibroker.node.option_table import OptionError
+from minibroker.node.option_error import OptionError
 
 MQ = "services:\n  mq: {image: rabbitmq, %s}\n"
 

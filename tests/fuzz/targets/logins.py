@@ -7,7 +7,7 @@ from pathlib import Path
 
 from minibroker import Broker, ManualClock
 from minibroker.errors import CommandInvalid
-from minibroker.node.option_table import OptionError
+from minibroker.node.option_error import OptionError
 from minibroker.node.options import collect
 from minibroker.node.rabbitmq_conf.terms import parse_file
 from minibroker.server.login import Authenticator
