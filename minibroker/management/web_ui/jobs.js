@@ -104,7 +104,11 @@ export class Jobs {
 
   tabs(counts) {
     const tab = ([state, total]) =>
-      h("button", { type: "button", "aria-pressed": String(state === this.state), onclick: () => this.select(state) }, `${TITLES[state]} (${count(total)})`);
+      h(
+        "button",
+        { type: "button", class: state === "failed" && total > 0 && "danger", "aria-pressed": String(state === this.state), onclick: () => this.select(state) },
+        `${TITLES[state]} (${count(total)})`,
+      );
     return h("div", { class: "message-tabs", role: "group", "aria-label": "Jobs to show" }, Object.entries(counts).map(tab));
   }
 
@@ -122,10 +126,11 @@ export class Jobs {
     const canPurge = Boolean(queue.job_counts) && state !== "running" && counts[state] > 0;
     return h(
       "section",
-      null,
+      { class: "jobs" },
       h("div", { class: "bar section-head" }, h("h2", null, state ? `${TITLES[state]} jobs (${count(counts[state])})` : "Jobs"), this.tabs(counts)),
       this.error && h("p", { class: "error", role: "alert" }, `Cannot load the jobs: ${this.error} `, button("Retry", () => this.reload(), "small")),
-      this.rows && this.table(),
+      // The key resets the scroll position for each page.
+      this.rows && h("div", { key: `${state} ${cursors.length}` }, this.table()),
       (cursors.length > 1 || next !== null || canPurge) &&
         h(
           "div",

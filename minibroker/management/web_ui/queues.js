@@ -80,9 +80,11 @@ export const queues = {
 function consumersOf(queue) {
   const connection = ({ channel_details: channel }) =>
     channel?.connection_name && nameLink(channel.connection_name, viewUrl("connections", channel.connection_name));
+  const rows = queue.consumer_details ?? [];
   return table({
-    caption: "Consumers",
-    rows: queue.consumer_details ?? [],
+    caption: `Consumers (${count(rows.length)})`,
+    label: "Consumers",
+    rows,
     key: (each) => `${each.channel_details?.name} ${each.consumer_tag}`,
     stacked: true,
     empty: "No consumers.",
@@ -96,16 +98,18 @@ function consumersOf(queue) {
 }
 
 function bindingsOf(bindings, vhost) {
+  const rows = bindings.filter((each) => each.source !== "");
   return table({
-    caption: "Bindings",
-    rows: bindings.filter((each) => each.source !== ""),
+    caption: `Bindings (${count(rows.length)})`,
+    label: "Bindings",
+    rows,
     key: (each) => `${each.source} ${each.properties_key}`,
     empty: "No bindings. Only the default exchange routes to this queue, by its name.",
     columns: [
       { title: "Exchange", cell: (each) => nameLink(each.source, viewUrl("exchanges", vhost, each.source)) },
       { title: "Routing key", cell: (each) => routingKey(each.routing_key) },
-      { title: "Arguments", cell: (each) => pairs(each.arguments), optional: true },
-    ],
+      rows.some((each) => pairs(each.arguments)) && { title: "Arguments", cell: (each) => pairs(each.arguments), optional: true },
+    ].filter(Boolean),
   });
 }
 
@@ -166,17 +170,17 @@ export const queue = {
     page.state.messages ??= new Messages(page, vhost, name);
     page.state.jobs ??= new Jobs(page, vhost, name);
     page.state.messages.follow(JSON.stringify([found.messages, stats.publish, stats.deliver_get, stats.ack]));
+    const bindings = page.data(bindingsPath(page.names)) ?? [];
     return [
-      charts(found, stats),
-      h("div", { key: "messages" }, page.state.messages.show(found.messages)),
-      h("div", { key: "jobs" }, page.state.jobs.show(found)),
-      h("div", { key: "consumers" }, consumersOf(found)),
       h(
         "div",
-        { class: "columns", key: "details" },
-        h("div", null, bindingsOf(page.data(bindingsPath(page.names)) ?? [], vhost)),
-        h("div", null, settings(found)),
+        { class: "queue-summary", key: "summary" },
+        charts(found, stats),
+        h("div", { class: "columns" }, h("section", null, bindingsOf(bindings, vhost)), h("section", null, consumersOf(found))),
+        page.state.jobs.show(found),
       ),
+      h("div", { key: "messages" }, page.state.messages.show(found.messages)),
+      h("div", { key: "settings" }, settings(found)),
     ];
   },
 };
