@@ -2,11 +2,10 @@
 
 import { parseJson, stringifyJson } from "./json.js";
 
-const STORAGE_KEY = "minibroker-login";
 const POLL_INTERVAL = 1000; // milliseconds between polls of a broker that has no event stream
 const MAX_RETRY_DELAY = 5000; // the longest wait between reconnect attempts, in milliseconds
 
-let login = sessionStorage.getItem(STORAGE_KEY);
+let login = null; // the credentials for HTTP Basic authentication, in Base64
 
 export class ApiError extends Error {
   constructor(status, reason) {
@@ -15,25 +14,24 @@ export class ApiError extends Error {
   }
 }
 
-export function logIn(name, password) {
-  const bytes = new TextEncoder().encode(`${name}:${password}`);
-  login = btoa(String.fromCharCode(...bytes));
-  sessionStorage.setItem(STORAGE_KEY, login);
+export const currentLogin = () => login;
+
+export function useLogin(credentials) {
+  login = credentials;
 }
 
-export function logOut() {
-  login = null;
-  sessionStorage.removeItem(STORAGE_KEY);
+// Throws an `ApiError` if the broker rejects the credentials.
+export async function checkLogin(credentials) {
+  const response = await request("whoami", { headers: { authorization: `Basic ${credentials}` } });
+  if (!response.ok) throw new ApiError(response.status, await reasonOf(response));
 }
-
-export const hasLogin = () => login !== null;
 
 // Builds a path under /api from names that may contain slashes: path("queues", "/", "a/b").
 export const path = (...names) => names.map(encodeURIComponent).join("/");
 
 function request(apiPath, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
-  if (login !== null) headers.authorization = `Basic ${login}`;
+  if (login !== null) headers.authorization ??= `Basic ${login}`;
   // Without `credentials: "omit"`, the browser would show its own password dialog on a 401.
   return fetch(`api/${apiPath}`, { credentials: "omit", cache: "no-store", ...options, headers });
 }

@@ -1,15 +1,16 @@
 // The entry point: routing between views, and their shared API responses, notices and login.
 
-import { call, hasLogin, logIn, logOut, Watch } from "./api.js";
+import { currentLogin, Watch } from "./api.js";
 import { clientErrors } from "./client_errors.js";
 import { channels, connection, connections } from "./connections.js";
 import { definitions } from "./definitions.js";
 import { h, show } from "./dom.js";
 import { exchange, exchanges } from "./exchanges.js";
 import { message, messages } from "./history.js";
+import { Login } from "./login.js";
 import { overview } from "./overview.js";
 import { callout, emptyState, form, loading, nameText } from "./components.js";
-import { brand, closeMenu, drawNavigation, notify } from "./shell.js";
+import { brand, clearNavigation, closeMenu, drawNavigation, notify } from "./shell.js";
 import { queue, queues } from "./queues.js";
 import { permissions, policies, users, vhosts } from "./admin.js";
 import { testing } from "./testing.js";
@@ -118,22 +119,26 @@ class Page {
   }
 }
 
+// The value of `--title`. It is watched, because another project's broker may start on the same port.
+const brokerTitle = () => page.data("whoami")?.minibroker_title;
+
 function draw() {
   if (drawScheduled) return;
   drawScheduled = true;
   // Not `requestAnimationFrame`: it is paused in background tabs.
   setTimeout(() => {
     drawScheduled = false;
-    if (about === null) return; // `start` is loading it, also after a logout, and then draws
+    if (about === null) return; // `start` is loading it, also after a login or logout, and then draws
     document.body.classList.toggle("login", state === "login");
     if (state === "login") return drawLogin();
-    watch.watch(page.view.paths(page.names, page));
+    watch.watch([...new Set([...page.view.paths(page.names, page), "whoami"])]);
     drawNavigation({
       views: Object.entries(VIEWS).filter(([kind]) => kind !== "test" || about.test),
       current: page.kind,
       state,
+      brokerTitle: brokerTitle(),
       version: about.version,
-      onLogOut: hasLogin() && !about.open && (() => (logOut(), start())),
+      onLogOut: !about.open && (() => login.logOut()),
     });
     drawView();
   }, 0);
@@ -144,7 +149,7 @@ function drawView() {
   const content = view.show(page);
   const title = view.title(page.names, page);
   const actions = view.actions?.(page);
-  document.title = `${title} · MiniBroker`;
+  document.title = [brokerTitle(), title, "MiniBroker"].filter(Boolean).join(" · ");
   show(
     main,
     state === "lost" && h("div", { key: "lost", role: "alert" }, callout("bad", "Cannot reach the broker. Reconnecting …")),
@@ -166,6 +171,7 @@ function drawView() {
 
 function drawLogin() {
   watch.watch([]);
+  clearNavigation();
   document.title = "Log in · MiniBroker";
   const isNew = main.firstChild?.key !== "login";
   const fields = [
@@ -174,24 +180,14 @@ function drawLogin() {
   ];
   const content = [
     h("h1", null, "Log in"),
-    form({ key: "form", fields, action: "Log in", act: tryLogin }),
+    form({ key: "form", fields, action: "Log in", act: ({ name, password }) => login.logIn(name, password) }),
     loginError && h("p", { class: "muted" }, loginError),
   ];
   show(main, h("div", { key: "login" }, brand(), h("div", { class: "card" }, content)));
   if (isNew) main.querySelector("input").focus();
 }
 
-async function tryLogin({ name, password }) {
-  logIn(name, password);
-  try {
-    await call("GET", "whoami");
-  } catch (error) {
-    logOut();
-    throw error;
-  }
-  state = "connecting";
-  draw();
-}
+const login = new Login(start);
 
 const watch = new Watch(draw, (changed, reason) => {
   if (changed === state) return;
@@ -200,18 +196,19 @@ const watch = new Watch(draw, (changed, reason) => {
   draw();
 });
 
-async function start() {
+async function start({ isNewPage = false } = {}) {
   about = null;
   watch.watch([]);
   try {
     about = await (await fetch("page/about.json", { cache: "no-store" })).json();
   } catch {
-    setTimeout(start, 1000);
+    setTimeout(start, 1000, { isNewPage });
     return;
   }
   // The broker has the well-known default password and is reachable only from this machine.
-  if (about.open && !hasLogin()) logIn("guest", "guest");
-  state = hasLogin() ? "connecting" : "login";
+  if (about.open && !currentLogin()) login.logInAsGuest();
+  if (isNewPage && !currentLogin()) login.request();
+  state = currentLogin() ? "connecting" : "login";
   draw();
 }
 
@@ -239,4 +236,4 @@ document.addEventListener("keydown", (event) => {
 });
 
 page = new Page();
-start();
+start({ isNewPage: true });

@@ -1,6 +1,6 @@
 // The frame around the views: the navigation, which is a menu on narrow screens, and notices.
 
-import { button } from "./components.js";
+import { button, nameText } from "./components.js";
 import { h, show } from "./dom.js";
 import { icon } from "./icons.js";
 
@@ -17,7 +17,7 @@ export function brand() {
 }
 
 // `views` is a list of [kind, {title, icon, group}]. The views of a group are adjacent.
-export function drawNavigation({ views, current, state, version, onLogOut }) {
+export function drawNavigation({ views, current, state, brokerTitle, version, onLogOut }) {
   const link = ([kind, view], index) => [
     view.group && view.group !== views[index - 1][1].group && h("div", { class: "group" }, view.group),
     h("a", { href: `#/${kind}`, "aria-current": kind === current && "page", onclick: closeMenu }, icon(view.icon), view.title),
@@ -26,6 +26,7 @@ export function drawNavigation({ views, current, state, version, onLogOut }) {
   show(
     head,
     brand(),
+    brokerTitle && h("div", { id: "broker-title", key: "title", title: brokerTitle }, nameText(brokerTitle)),
     h("span", { id: "state", class: state }, STATES[state]),
     h("button", { ...toggle, onclick: () => setMenuOpen(!isMenuOpen) }, icon("menu"), "Menu"),
     h(
@@ -35,6 +36,10 @@ export function drawNavigation({ views, current, state, version, onLogOut }) {
       h("div", { class: "account" }, h("span", { class: "truncate" }, `Version ${version}`), onLogOut && button("Log out", onLogOut, "small")),
     ),
   );
+}
+
+export function clearNavigation() {
+  show(head);
 }
 
 function setMenuOpen(isOpen) {
