@@ -29,6 +29,10 @@ else:
 UNLIMITED = 1 << 62
 CHECK_INTERVAL, FULL_CHECK_INTERVAL = 1.0, 0.2
 """Seconds between measurements of the free space: normally, and while the directory is full."""
+FASTEST_FILL, MAX_IDLE_DELAY = 10**9, 600
+"""An idle broker delays its measurement by the seconds that other programs need to reach the limit
+at this many bytes per second, up to the maximum.
+"""
 CLAIM_DURATION = 1.0
 """Seconds for which a large message counts as waiting for space, unless it asks again."""
 CHECKPOINT_BYTES_PER_ENTRY = 16
@@ -80,6 +84,8 @@ class DiskSpace:
         """The log position from which a direct write must measure, and commit if space is short."""
         self._measure_at = 0, 0.0
         """The log position and the time, either of which makes the next measurement due."""
+        self._idle_delay = 0.0
+        """The additional seconds until then if nothing is written."""
         self._claim = 0, 0.0
         """The size of the largest message that is waiting for space, and when that expires."""
         self._batch_size = MAX_BATCH_BYTES
@@ -117,7 +123,7 @@ class DiskSpace:
     def _on_reserve_used(self) -> None:
         self._log.max_preallocation = BLOCK
         if self.shortage is None:
-            self.commit_at, self._measure_at = 0, (0, 0.0)
+            self.commit_at, self._measure_at, self._idle_delay = 0, (0, 0.0), 0.0
 
     @property
     def _reserve_for_backlog(self) -> int:
@@ -147,7 +153,7 @@ class DiskSpace:
         """Seconds until an idle broker must measure, or `None`. Requires the broker lock."""
         if self.shortage is None and not self.limits.free:
             return None
-        return max(0.0, self._measure_at[1] - self._now())
+        return max(0.0, self._measure_at[1] + self._idle_delay - self._now())
 
     def measure(self) -> None:
         """Update `shortage`. Any thread that holds the broker lock may call this."""
@@ -177,6 +183,7 @@ class DiskSpace:
         else:
             room, self.commit_at = 0, log.end + least
             self._measure_at = 0, now + FULL_CHECK_INTERVAL
+        self._idle_delay = min(room // FASTEST_FILL, MAX_IDLE_DELAY)
         self._limit_batches(max(room // 4, least))
         log.max_preallocation = min(max(room // 4, least // 4), MAX_PREALLOCATION)
         pending = self._journal.size + COPY_OVERHEAD * len(self._journal.items)
