@@ -72,7 +72,7 @@ PORTS = {"http": 15672, "https": 443}
 
 
 class Api(HttpApi):
-    """The HTTP API at a given URL, at the URL in `MINIBROKER_URL`, or of this project's broker."""
+    """The HTTP API at a given URL, at the URL in `MINIBROKER_URL`, or of a project's broker."""
 
     _failures = (*HttpApi._failures, LogError)
     project: Project | None = None
@@ -88,17 +88,15 @@ class Api(HttpApi):
         "{name!r}, so the message was dropped. Check with `minibroker bindings`."
     )
 
-    def __init__(self, url: str | None = None, *, initialize: bool = False) -> None:
+    def __init__(
+        self, url: str | None = None, *, initialize: bool = False, project: Project | None = None
+    ) -> None:
         """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid.
 
-        A `file:` URL must name a data directory or, with `initialize`, an empty directory.
+        A `file:` URL must name a data directory or, with `initialize`, an empty directory. The
+        broker of a `project` replaces the URL.
         """
-        if url is None and not os.environ.get(URL_VARIABLE):
-            from . import projects  # noqa: PLC0415 -- a given URL does not need it
-
-            self.project = projects.find_project()
-            if self.project is None:
-                projects.check_default_url(chosen_url(url))
+        self.project = project
         url = chosen_url(url)
         if is_backend_url(url):
             raise ValueError(

@@ -1,7 +1,7 @@
-"""The projects that `minibroker up` has started, and the lookup of one from a directory.
+"""The records of the projects that `minibroker up` has started.
 
 A project is a directory. Its state is in the user's private data folder, never in the project, so
-that neither another user nor a cloned repository can redirect a command.
+that neither another user nor a cloned repository can supply a broker's address or a command line.
 """
 
 from __future__ import annotations
@@ -10,8 +10,7 @@ import hashlib
 import json
 import os
 import re
-import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ..common.userfiles import expand_home
+from ..errors import LogLocked
 
 RECORD = "project.json"
 
@@ -35,17 +35,15 @@ def folder_name(label: str, *identity: object) -> str:
     return re.sub(r"[^\w-]", "", label) + f"-{digest[:8]}"
 
 
-def _project_name() -> str:
-    return os.environ.get("COMPOSE_PROJECT_NAME", "")
-
-
 @dataclass(slots=True)
 class Project:
     """A project's stored state. Only the holder of the lock on `folder` may save it."""
 
     directory: str
-    name: str = field(default_factory=_project_name)
-    """`COMPOSE_PROJECT_NAME`, which separates the projects of one directory."""
+    name: str = ""
+    """`COMPOSE_PROJECT_NAME` at the first start, which separates the projects of one directory."""
+    env_file_name: str | None = None
+    """The name if an environment file has it, or else empty. Version 0.5.0 did not read it."""
     own_data: dict[str, str] = field(default_factory=dict)
     """The data directories that `up` has chosen, which are the only ones that `down -v` deletes.
 
@@ -61,14 +59,22 @@ class Project:
     data: str | None = None
     vhost: str | None = None
     """The default virtual host, or `None` if no start has succeeded."""
+    ports: dict[str, list[int]] = field(default_factory=dict)
+    """The ports of the last successful start, by RabbitMQ's name for the listener."""
+    command: dict[str, Any] = field(default_factory=dict)
+    """The `StoredCommand` of the last successful start."""
     run: dict[str, Any] = field(default_factory=dict)
     """Describes the broker from its readiness until its stop. It is stale after a kill."""
 
     @classmethod
-    def load(cls, directory: Path) -> Project:
+    def load(cls, directory: Path, name: str) -> Project:
         """Return the project of a directory, which is new if nothing is stored for it."""
-        new = cls(os.path.realpath(directory))
+        new = cls(os.path.realpath(directory), name)
         return _read(new.folder / RECORD) or new
+
+    def reloaded(self) -> Project:
+        """Return the stored state, which another process may have changed."""
+        return Project.load(Path(self.directory), self.name)
 
     @property
     def folder(self) -> Path:
@@ -78,13 +84,42 @@ class Project:
         )
         return data_home(os.environ).absolute() / "projects" / name
 
-    def __str__(self) -> str:
-        return f"{self.directory} ({self.name})" if self.name else self.directory
+    @property
+    def is_stored(self) -> bool:
+        """Whether `up` has been tried, and `down -v` has not removed the record since."""
+        return (self.folder / RECORD).exists()
 
-    def down_command(self) -> str:
-        """Return the shell command that stops the broker from any directory."""
-        name = f"COMPOSE_PROJECT_NAME={shlex.quote(self.name)} " * (self.name != _project_name())
-        return f"{name}minibroker down --project-directory {shlex.quote(self.directory)}"
+    @property
+    def compose_name(self) -> str:
+        """`COMPOSE_PROJECT_NAME` from any source, or an empty string."""
+        return self.name or self.env_file_name or ""
+
+    @property
+    def title(self) -> str:
+        """A short name for the user: the path from the root of the repository, and the name."""
+        path = Path(self.directory)
+        short = path.relative_to((repository_of(path) or path).parent).as_posix()
+        return short if self.compose_name in {"", short} else f"{short} ({self.compose_name})"
+
+    def __str__(self) -> str:
+        return f"{self.directory} ({self.compose_name})" if self.compose_name else self.directory
+
+    def is_running(self) -> bool:
+        """Return whether the broker of `run` still holds the lock, which a kill releases."""
+        from ..storage.segments.lock import DirectoryLock  # noqa: PLC0415 -- slow to import
+
+        if self.run:
+            try:
+                DirectoryLock(self.folder).release()
+            except LogLocked as locked:
+                return self.is_run_by(locked)
+            except OSError:
+                pass
+        return False
+
+    def is_run_by(self, locked: LogLocked) -> bool:
+        """Return whether the holder of the lock is the broker of `run`, and so is ready."""
+        return bool(self.run) and self.run["pid"] == locked.process
 
     def disown(self, data: str) -> None:
         """Remove from `own_data` the directory that is, or contains, a data directory."""
@@ -108,7 +143,13 @@ class Project:
 def _read(file: Path) -> Project | None:
     with suppress(OSError, ValueError, TypeError, AttributeError):
         stored = json.loads(file.read_bytes()).items()
-        return Project(**{name: value for name, value in stored if name in Project.__slots__})
+        project = Project(**{name: value for name, value in stored if name in Project.__slots__})
+        if project.run and not project.ports:  # version 0.5.0 stored only the lines that it printed
+            urls = dict(each.split(" ", 1) for each in project.run.get("lines", ()))
+            for name, word in ("amqp", "ready"), ("http", "management"):
+                if port := urlsplit(urls.get(word, "")).port:
+                    project.ports[name] = [port]
+        return project
     return None
 
 
@@ -119,61 +160,11 @@ def all_projects() -> list[Project]:
     return []
 
 
-def _here_and_above() -> list[Path]:
-    with suppress(OSError):  # the working directory may have been deleted
-        here = Path.cwd().resolve()
-        return [here, *here.parents]
-    return []
+def is_repository(directory: Path) -> bool:
+    """Return whether a directory is the root of a Git repository or worktree."""
+    return os.path.exists(directory / ".git")  # noqa: PTH110 -- `Path` may raise
 
 
-def find_project(directories: Iterable[Path] | None = None) -> Project | None:
-    """Return the project of the first directory in which a broker has been started.
-
-    While its broker runs, a project also belongs to the directory in which it was started, as with
-    `minibroker up --compose docker/compose.yaml`.
-
-    Args:
-        directories: Resolved paths. Defaults to the working directory and its parents.
-
-    Raises:
-        ValueError: The brokers of several projects were started in the same directory.
-    """
-    projects = [each for each in all_projects() if each.vhost and each.name == _project_name()]
-    for directory in map(str, _here_and_above() if directories is None else directories):
-        own = next((each for each in projects if each.directory == directory), None)
-        started = [each for each in projects if each.run and each.started_in == directory]
-        if own and (own.run or not started):
-            return own
-        if len(started) > 1:
-            names = ", ".join(sorted(each.directory for each in started))
-            raise ValueError(f"several brokers were started here; run this in one of {names}")
-        if started:
-            return started[0]
-    return None
-
-
-def default_directory() -> Path:
-    """Return the project directory for a start without a Compose file.
-
-    That is the nearest started project within this Git repository, or else the working directory.
-    """
-    for each in _here_and_above():
-        if Project.load(each).vhost:
-            return each
-        if (each / ".git").exists():
-            break
-    return Path.cwd().resolve()
-
-
-def check_default_url(url: str) -> None:
-    """Raise `ValueError` if `up` has failed here, and another project's broker has the URL."""
-    projects, address = all_projects(), f"http://127.0.0.1:{urlsplit(url).port}"
-    other = next((each for each in projects if each.run.get("management") == address), None)
-    if other is None:
-        return
-    for own in projects:
-        if own.name == _project_name() and Path(own.directory) in _here_and_above():
-            raise ValueError(
-                f"the broker of {own} has not started, and the default URL belongs to {other}; "
-                "run `minibroker up` again, or select a broker with --url"
-            )
+def repository_of(directory: Path) -> Path | None:
+    """Return the root of the nearest Git repository or worktree that contains a directory."""
+    return next(filter(is_repository, (directory, *directory.parents)), None)

@@ -7,7 +7,6 @@ subcommand is used, so that the server and `--help` start quickly.
 from __future__ import annotations
 
 import argparse
-import re
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -29,6 +28,9 @@ COMMANDS = {
     "tour": "run a guided demo with real messages (no server needed)",
     "up": "start this project's broker, from its Compose file if it has one",
     "down": "stop this project's broker; -v also deletes its data",
+    "restart": "restart this project's broker, and apply changed settings",
+    "ps": "show this project's broker; --all shows every project's",
+    "logs": "show the log of this project's broker; -f follows it",
     "backup": "copy a data directory, even while it is in use",
     "log": "check, dump or repair a broker's data directory",
     "differential": "compare MiniBroker with another broker using random programs",
@@ -38,8 +40,10 @@ COMMANDS = {
     "definitions": "export or import users, policies and topology in RabbitMQ's format",
 }
 """The help line of each local command, by the name of the module that implements it."""
+PROJECT_COMMANDS = "up", "down", "restart", "ps", "logs"
+"""The commands whose modules are in the package `project`."""
 GROUPS = {
-    "run a project's broker": ("up", "down"),
+    "run a project's broker": PROJECT_COMMANDS,
     "run a broker": ("serve", "run", "page", "tour"),
     "inspect a broker": (
         "status", "queues", "exchanges", "bindings", "connections", "channels", "consumers",
@@ -114,7 +118,8 @@ class Parser(argparse.ArgumentParser):
         for name in unknown:
             if name.startswith("--"):
                 name = name.partition("=")[0]  # noqa: PLW2901 -- strips the value
-                known = re.findall(r"--[\w-]+", self.format_usage())
+                shown = (each for each in self._actions if each.help != argparse.SUPPRESS)
+                known = [it for each in shown for it in each.option_strings if it[1] == "-"]
                 self.error(f"unknown option {name}{did_you_mean(name, known)}")
         return options, unknown
 
@@ -195,7 +200,8 @@ def make_parser() -> Parser:
     parser.set_defaults(run=None)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     for name, summary in COMMANDS.items():
-        commands.add_parser(name, help=summary).module = name
+        module = f"project.{name}" if name in PROJECT_COMMANDS else name
+        commands.add_parser(name, help=summary).module = module
     for name, summary in remote.COMMANDS.items():
         description = f"{summary[0].upper()}{summary[1:]}."
         commands.add_parser(name, help=summary, description=description).module = "remote.arguments"

@@ -18,7 +18,6 @@ from typing import Any
 from ..admin.api import (
     URL_HELP,
     URL_RULE,
-    Api,
     NotFound,
     RequestRejected,
     Unreachable,
@@ -38,6 +37,7 @@ from ..node.option_error import OptionError
 from ..shared import stop_if_idle
 from ..storage.inspection.scratch_copy import ScratchCopy
 from ..storage.segments.segment import has_older_format
+from .broker_choice import open_api
 from .remote.text import print_json
 
 EPILOG = f"""{URL_RULE} Exit status: 0 on success, 1 if the definitions were rejected, 2 for a usage
@@ -97,7 +97,7 @@ def _run(run: Callable[[argparse.Namespace], None], options: argparse.Namespace)
 
 def _export(options: argparse.Namespace) -> None:
     if options.data is None:
-        found = Api(options.url).get("definitions", *_vhost(options))
+        found = open_api(options.url).get("definitions", *_vhost(options))
     else:
         with _open_data_directory(options.data, reading=True) as broker:
             found = export_definitions(broker, options.vhost)
@@ -127,7 +127,7 @@ def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes |
     kind = "definitions-preview" if options.dry_run else "definitions"
     query = {"changes": "true", "inactive": "true"}
     try:
-        answer = Api(options.url, initialize=not options.dry_run).request(
+        answer = open_api(options.url, initialize=not options.dry_run).request(
             "POST", kind, *_vhost(options), body=definitions, query=query
         )
     except NotFound:

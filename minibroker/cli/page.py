@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from ..admin.api import URL_HELP, URL_RULE, Api, Unreachable
 from ..management.hosted_app import HostedApp, ensure_installed
 from ..processes.signals import stopped_by_signals
+from .broker_choice import open_api
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -35,7 +36,7 @@ def _run(options: argparse.Namespace) -> int:
     try:
         if not 0 <= options.port <= 65_535:
             raise ValueError(f"--port {options.port}: must be between 0 and 65535")
-        api = Api(options.url)
+        api = open_api(options.url)
         token = None
         if api.directory is not None:
             ensure_installed()

@@ -34,25 +34,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=_run)
 
 
-def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) -> None:
+def add_options(
+    parser: argparse.ArgumentParser,
+    without: Collection[str] = (),
+    section: setup_options.Section | None = None,
+) -> None:
     """Add `--config` and the options in `OPTIONS`, except those named in `without`."""
     for option in OPTIONS:
         if option.name in without:
             continue
-        name = f"--{option.name}"
+        name, target = f"--{option.name}", section(option.name) if section else parser
         if option.flag:
-            parser.add_argument(name, action="store_const", const="yes", help=option.help)
+            target.add_argument(name, action="store_const", const="yes", help=option.help)
             continue
         value = option.default
         shown = ",".join(value) if isinstance(value, frozenset | tuple) else value
         default = "" if value is None else f" (default: {shown})"
-        parser.add_argument(
+        target.add_argument(
             name,
             action="append" if option.repeatable else "store",
             metavar=option.metavar,
             help=(option.help + default).replace("%", "%%"),
         )
-    parser.add_argument(
+    (section("config") if section else parser).add_argument(
         "--config",
         metavar="FILE",
         help="a TOML file with these options, or a rabbitmq.conf file or its directory",

@@ -8,8 +8,8 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ..container import compose
 from ..node.option_error import OptionError
@@ -17,10 +17,17 @@ from ..node.option_error import OptionError
 if TYPE_CHECKING:
     from ..container.description import Container
 
+Section: TypeAlias = Callable[[str], "argparse._ActionsContainer"]
+"""Returns the section of the help for an option, given its name without `--`."""
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+
+def add_arguments(parser: argparse.ArgumentParser, section: Section | None = None) -> None:
     """Add the set-up options. The value of `--compose` is empty if no file is named."""
-    parser.add_argument(
+
+    def add(name: str, **settings: Any) -> None:
+        (section(name.removeprefix("--")) if section else parser).add_argument(name, **settings)
+
+    add(
         "--compose",
         action="append",
         nargs="?",
@@ -29,13 +36,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="set the broker up like the RabbitMQ service of a Compose file; without FILE, find "
         "the file as Compose does; repeatable",
     )
-    parser.add_argument(
+    add(
         "--compose-scripts",
         action=argparse.BooleanOptionalAction,
-        help="whether to run that service's command and its init containers' scripts on this "
-        "machine, outside any container",
+        help="whether to run the RabbitMQ service's command and its init containers' scripts on "
+        "this machine, outside any container",
     )
-    parser.add_argument(
+    add(
         "--init",
         action="append",
         default=[],
@@ -43,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="run a set-up script first, even one that ends by running rabbitmq-server: a file, a "
         "directory of *.sh files or a shell command; repeatable",
     )
-    parser.add_argument(
+    add(
         "--copy",
         action="append",
         default=[],
@@ -51,7 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="provide a file or directory to the broker and the set-up scripts under its path in "
         "the container, like a volume or a Dockerfile's COPY; repeatable",
     )
-    parser.add_argument(
+    add(
         "--service",
         metavar="NAME",
         help="with --compose, the RabbitMQ service; otherwise the container's host name, under "
@@ -73,10 +80,10 @@ def to_words(given: Mapping[str, Any]) -> list[str]:
     return words + (["--service", given["service"]] if given["service"] else [])
 
 
-def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
+def resolve(given: Mapping[str, Any], is_quiet: bool = False) -> tuple[dict[str, Any], Container]:
     """Return the command line with which the broker starts, and the container.
 
-    With `--compose`, print which parts of the Compose file are used to standard error.
+    Unless `is_quiet` is set, print which parts of a Compose file are used to standard error.
 
     Raises:
         OptionError: An option is invalid.
@@ -87,7 +94,8 @@ def resolve(given: Mapping[str, Any]) -> tuple[dict[str, Any], Container]:
     options, container = dict(given), Container()
     if given["compose"]:
         translation = compose.translate(given, os.environ)
-        print(*translation.report, sep="\n", file=sys.stderr, flush=True)
+        if not is_quiet:
+            print(*translation.report, sep="\n", file=sys.stderr, flush=True)
         options, container = translation.given, translation.container
     elif given["compose_scripts"] is not None:
         raise OptionError("--compose-scripts and --no-compose-scripts require --compose")

@@ -3,5 +3,5 @@
 `compose` translates a Compose file into the `Container` of `description`, and `setup` provides its
 files and runs its scripts. The broker runs in `server_process`, or in `server_thread` for the
 `reruns` of fault exploration. `rabbitmq_tools` and `rabbitmqadmin` are the tools on its `PATH`.
-`project_broker` is the process of `minibroker up`, which `project_control` starts and stops.
+`project` finds, starts and stops the broker of `minibroker up`.
 """

@@ -56,5 +56,9 @@ class Container:
     """Whether this is the whole container, so that the host's `RABBITMQ_*` variables do not apply
     and `/etc/rabbitmq` is the broker's configuration even without a mount.
     """
+    service: str = field(default="", compare=False)
+    """The name of the Compose file's service."""
     origins: set[Path] = field(default_factory=set, compare=False)
     """The Compose files, `.env` files and Dockerfiles from which the description was read."""
+    used_variables: set[str] = field(default_factory=set, compare=False)
+    """The names of the variables whose values those files have used."""

@@ -76,6 +76,8 @@ class ServeConfig:
     fsync: str
     disk_limit: int | None
     disk_free_limit: int | None
+    disk_free_limit_origin: Origin = field(compare=False)
+    """Distinguishes `off` from no setting, for which `minibroker up` has a default."""
     drop_oldest: list[str]
     memory_limit: int | str
     history: int | None

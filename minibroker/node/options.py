@@ -121,6 +121,7 @@ def _merge(
         accounts=accounts_of(users, values["user"]),
         default_user=rabbitmq.default_user,
         password_hashing=rabbitmq.hashing,
+        disk_free_limit_origin=origins["disk-free-limit"],
         vhost_origin=origins["vhost"],
         definitions_origin=origins["definitions"],
         cluster_name=rabbitmq.cluster_name,

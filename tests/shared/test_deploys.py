@@ -13,9 +13,9 @@ from urllib.request import Request, urlopen
 import pytest
 
 from minibroker import Broker
-from minibroker.admin.projects import find_project
 from minibroker.broker import preloading
 from minibroker.cli import main
+from minibroker.container.project.lookup import locate
 from minibroker.shared import connecting, handshake
 from minibroker_client import Connection, JobClient
 
@@ -105,7 +105,7 @@ def test_projects_broker_outlives_its_environment(release, tmp_path, monkeypatch
                 pass
     finally:
         assert main(["down"]) == 0
-    assert find_project().run == {}
+    assert locate().active.run == {}
     assert "Error" not in Path(lines["log"]).read_text()
 
 

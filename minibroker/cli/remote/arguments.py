@@ -27,6 +27,7 @@ from ...admin.api import (
 from ...common.safe_text import safe_message
 from ...jobs.requests import STATES
 from .. import count
+from ..broker_choice import open_api
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_change, run_delayed, run_jobs
 from .lists import LISTS, run_list, run_status
@@ -150,7 +151,7 @@ def _api_for(run: Run, options: Namespace) -> Api:
         return _backend_api(url, options)
     if getattr(options, "transport_options", None):
         raise ValueError("--option requires the URL of a backend, such as redis://localhost/0")
-    return Api(options.url, initialize=run is run_declare)
+    return open_api(options.url, initialize=run is run_declare)
 
 
 def _backend_api(url: str, options: Namespace) -> Api:
@@ -234,7 +235,12 @@ def _peek(parser: ArgumentParser) -> None:
 
 
 def _tail(parser: ArgumentParser) -> None:
-    add_name(parser, "queues", "--queue", help="only messages that were routed to this queue")
+    add_name(
+        parser,
+        "queues",
+        "--queue",
+        help="only messages that were routed to this queue, with their outcome there",
+    )
     add_name(parser, "exchanges", "--exchange", help="only messages sent to this exchange")
     _add_search(parser)
     parser.add_argument(

@@ -10,8 +10,9 @@ import shlex
 from collections.abc import Sequence
 from typing import Any
 
-from ...admin.api import Api, RequestRejected, Unreachable
+from ...admin.api import RequestRejected, Unreachable
 from .. import Parser, make_parser
+from ..broker_choice import open_api
 
 TIMEOUT = 2.0
 """Seconds to wait for the broker to list its names."""
@@ -139,7 +140,7 @@ def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
     if kind is None:
         return list(argument.choices or ())
     try:
-        api = Api(given.get("url"))
+        api = open_api(given.get("url"))
         vhost = given["vhost"] if "vhost" in given else api.default_vhost()[0]
         path = (kind, vhost) if kind in {"exchanges", "policies", "queues"} else (kind,)
         found = api.request("GET", *path, query={"columns": "name"}, timeout=TIMEOUT)

@@ -10,7 +10,7 @@ Source: the Compose specification; Docker's Dockerfile reference.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,8 @@ from ...common.extras import install_command
 from ...node.option_error import OptionError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from .translation import Translation
 
 
@@ -43,3 +45,15 @@ def translate(given: Mapping[str, Any], environment: Mapping[str, str]) -> Trans
         raise OptionError(str(error)) from None
     except OSError as error:
         raise OptionError(f"{error.filename} cannot be read: {error.strerror}") from None
+
+
+def lacks_broker(
+    files: Sequence[Path], environment: Mapping[str, str], env_files: Sequence[Path]
+) -> bool:
+    """Return whether the files are readable, and have no RabbitMQ service."""
+    given = {"compose": [*map(str, files)], "env_file": env_files, "compose_scripts": False}
+    try:
+        translate(given, environment)
+    except OptionError as error:
+        return isinstance(error, NoService)
+    return False

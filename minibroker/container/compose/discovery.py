@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
+from ...admin.projects import is_repository
 from ...common.userfiles import absolute_path
 from ...node.option_error import OptionError
 from .source import Budget, ProjectTooLarge, Source
@@ -16,15 +20,21 @@ OVERRIDE_NAMES = (
     "compose.override.yml", "compose.override.yaml",
     "docker-compose.override.yml", "docker-compose.override.yaml",
 )  # fmt: skip
+SEARCH_DEPTH, MAX_SEARCHED = 2, 2000
+"""The levels of subdirectories that `likely_files` searches, and the entries on each level."""
+_UNSEARCHED = {".git", "node_modules", "vendor"}
+_COMPOSE_LIKE = re.compile(r"(?i)(.*[._-])?compose([._-].*)?\.ya?ml")
 
 
-def project_files(names: Sequence[str], environment: Mapping[str, str]) -> list[Path]:
+def project_files(
+    names: Sequence[str], environment: Mapping[str, str], env_files: Sequence[Path] = ()
+) -> list[Path]:
     """Return the files of `--compose`, where an empty name is a search. Raises `OptionError`."""
     files: list[Path] = []
     for name in names:
         if name:
             files.append(Path(os.path.normpath(absolute_path(name))))
-        elif found := _find_files(environment):
+        elif found := named_files(environment, env_files) or default_files(Path.cwd()):
             files += found
         else:
             return []
@@ -52,15 +62,21 @@ def with_env_files(
     return {**found, **outer}
 
 
-def _find_files(environment: Mapping[str, str]) -> list[Path]:
+def named_files(environment: Mapping[str, str], env_files: Sequence[Path] = ()) -> list[Path]:
+    """Return the files in `COMPOSE_FILE`, which `.env` may set. Raises `OptionError`."""
     try:
-        variables = with_env_files(environment, Path.cwd(), Budget())
+        variables = with_env_files(environment, Path.cwd(), Budget(), env_files)
     except ProjectTooLarge as error:
         raise OptionError(str(error)) from None
     if names := variables.get("COMPOSE_FILE"):
         separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
         return [Path(os.path.normpath(absolute_path(each))) for each in names.split(separator)]
-    for directory in (Path.cwd(), *Path.cwd().parents):
+    return []
+
+
+def default_files(start: Path) -> list[Path]:
+    """Return the nearest Compose file with a default name, and its override file."""
+    for directory in (start, *start.parents):
         main, override = (
             [directory / each for each in group if (directory / each).exists()][:1]
             for group in (DEFAULT_NAMES, OVERRIDE_NAMES)
@@ -68,3 +84,18 @@ def _find_files(environment: Mapping[str, str]) -> list[Path]:
         if main:
             return main + override
     return []
+
+
+def likely_files(directory: Path) -> list[Path]:
+    """Return the files in a directory, and up to two levels below it, with Compose-like names."""
+    folders, found = [directory], []
+    for _ in range(SEARCH_DEPTH + 1):
+        entries: list[Path] = []
+        for each in folders:
+            with suppress(OSError):
+                entries += islice(each.iterdir(), MAX_SEARCHED - len(entries))
+        found = [each for each in entries if _COMPOSE_LIKE.fullmatch(each.name)]
+        if found:
+            break
+        folders = [x for x in entries if x.name not in _UNSEARCHED and not is_repository(x)]
+    return sorted(found, key=lambda each: (each.name not in DEFAULT_NAMES, each))

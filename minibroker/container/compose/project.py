@@ -25,8 +25,10 @@ _TOP_LEVEL = {"services", "version", "name", "include", "volumes", "networks", "
 class Project:
     """The merged files of `--compose`. The constructor and all methods raise `OptionError`."""
 
-    def __init__(self, names: Sequence[str], environment: Mapping[str, str]) -> None:
-        self.files = project_files(names, environment)
+    def __init__(
+        self, names: Sequence[str], environment: Mapping[str, str], env_files: Sequence[Path] = ()
+    ) -> None:
+        self.files = project_files(names, environment, env_files)
         if not self.files:
             raise OptionError(
                 f"--compose: neither this directory nor a parent has "
@@ -35,9 +37,9 @@ class Project:
             )
         self._budget = Budget()
         if not all(names):
-            environment = with_env_files(environment, Path.cwd(), self._budget)
+            environment = with_env_files(environment, Path.cwd(), self._budget, env_files)
         self.directory = self.files[0].parent
-        self.variables = with_env_files(environment, self.directory, self._budget)
+        self.variables = with_env_files(environment, self.directory, self._budget, env_files)
         self.label = ", ".join(map(shown, self.files))
         self.problems: list[str] = []
         """The errors of the included files that are left out."""

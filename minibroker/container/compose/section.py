@@ -102,12 +102,12 @@ class Section:
             if isinstance(value, dict):
                 part = self._section(key, [(value, source)], "")
                 for name in value:
-                    inherited = source.variables.get(name) if value[name] is None else None
+                    inherited = source.variable(name) if value[name] is None else None
                     found[name] = part.text(name) if part.values(name) else inherited
                 continue
             for each in value if isinstance(value, list) else [value]:
                 name, equals, text = self._text(key, each, source).partition("=")
-                found[name] = text if equals else source.variables.get(name)
+                found[name] = text if equals else source.variable(name)
         return found
 
     def _name_of(self, key: str) -> str:

@@ -23,11 +23,12 @@ class ProjectTooLarge(Exception):
 
 @dataclass(slots=True)
 class Budget:
-    """The number of values and characters that a project has used, and the files it has read."""
+    """The number of values and characters that a project has used, and its files and variables."""
 
     values: int = 0
     text: int = 0
     files: set[Path] = field(default_factory=set)
+    variables: set[str] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,12 @@ class Source:
     def path(self, text: str) -> Path:
         """Return the absolute form of a local path in the file."""
         return Path(os.path.normpath(self.directory / expand_home(text)))
+
+    def variable(self, name: str) -> str | None:
+        """Return the value of a variable, or `None` if it is not set."""
+        if name in self.variables:
+            self.budget.variables.add(name)
+        return self.variables.get(name)
 
     def read(self) -> str:
         """Return the text of the file. Raises `OptionError` or `ProjectTooLarge`."""

@@ -12,7 +12,7 @@ from typing import Any
 from ...admin.projects import data_home, folder_name
 from ...common.safe_text import printable
 from ...common.text_values import split_commas
-from ...common.userfiles import parse_toml, read_text
+from ...common.userfiles import absolute_path, parse_toml, read_text
 from ...model.profile import is_floating, profile_option_for
 from ...node.option_error import OptionError
 from ...node.option_table import OPTIONS
@@ -42,9 +42,15 @@ class Translation:
 
 def translate_project(given: Mapping[str, Any], environment: Mapping[str, str]) -> Translation:
     """Translate the files of `--compose`. Raises `OptionError` or `OSError`."""
-    project = Project(given["compose"], environment)
+    env_files = [absolute_path(each) for each in given.get("env_file") or ()]
+    project = Project(given["compose"], environment, env_files)
     services = Services(project)
-    broker = services.broker(given.get("service"))
+    broker = services.broker(given.get("service") or given.get("rabbitmq_service"))
+    if not (given.get("service") or broker.has_rabbitmq()):
+        raise OptionError(
+            f"the service {broker.name} does not have a RabbitMQ image, and MiniBroker starts no "
+            f"other services; if it is RabbitMQ after all, pass --service {broker.name}"
+        )
     try:
         return _Translator(project, broker, given, environment).translate(services)
     except OptionError as error:
@@ -97,7 +103,8 @@ class _Translator:
         )
         if "map_port" in options:
             options["map_port"] += self._explicit("map_port")
-        container.origins = broker.section.source.budget.files
+        budget, container.service = broker.section.source.budget, broker.name
+        container.origins, container.used_variables = budget.files, budget.variables
         return Translation({**self._given, **options}, container, report)
 
     def _options(self) -> dict[str, Any]:

@@ -50,7 +50,7 @@ def interpolate(text: str, source: Source, unset: set[str], depth: int = 0) -> s
     Raises:
         ValueError: The syntax is invalid, or a required variable is missing.
     """
-    variables, parts, position = source.variables, list[str](), 0
+    parts, position = list[str](), 0
     source.counted(text)
     while match := _REFERENCE.search(text, position):
         parts.append(text[position : match.start()])
@@ -59,8 +59,8 @@ def interpolate(text: str, source: Source, unset: set[str], depth: int = 0) -> s
             position = _closing_brace(text, position)
             value = _braced(text[match.end() : position - 1], source, unset, depth)
         elif name := match[1]:
-            value = note_if_incomplete(name, variables.get(name, ""), unset)
-            if name not in variables:  # the name may be the rest of a password
+            value = note_if_incomplete(name, source.variable(name) or "", unset)
+            if name not in source.variables:  # the name may be the rest of a password
                 is_whole = match[0] == text or ("_" in name and name.isupper())
                 unset.add(name if is_whole else "a name after $ (write $$ for a dollar sign)")
         else:
@@ -84,7 +84,7 @@ def _braced(text: str, source: Source, unset: set[str], depth: int) -> str:
     if not (match := _BRACED.fullmatch(text)):
         raise ValueError("unsupported form of ${...}; write $$ for a dollar sign")
     name, colon, operator, argument = match.groups()
-    value = source.variables.get(name, "")
+    value = source.variable(name) or ""
     is_set = bool(value) if colon else name in source.variables
     if operator == ("+" if is_set else "-"):
         return interpolate(argument, source, unset, depth + 1)
@@ -130,7 +130,7 @@ def _value(match: re.Match[str], source: Source) -> str | None:
     elif plain is not None:
         text = plain.partition(" #")[0].rstrip()
     else:
-        return source.variables.get(name)
+        return source.variable(name)
     unset: set[str] = set()
     value = interpolate(text, source, unset)
     return _Incomplete(value) if unset else value

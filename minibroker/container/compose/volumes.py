@@ -87,7 +87,7 @@ def _content(entry: Section, definitions: Section) -> Path | str | bytes:
             raise definition.error("file", f"{shown(file)} does not exist")
         return file
     if variable := definition.text("environment"):
-        if variable not in definition.source.variables:
+        if (value := definition.source.variable(variable)) is None:
             raise definition.error("environment", f"the variable {variable} is required")
-        return os.fsencode(entry.source.counted(definition.source.variables[variable]))
+        return os.fsencode(entry.source.counted(value))
     return os.fsencode(definition.text("content")) if definition.values("content") else ""

@@ -52,6 +52,8 @@ class RunBroker:
         """The command-line options, which may change until the start."""
         self.inherited = dict(os.environ)
         """The broker's environment, which may also change until then."""
+        self.disk_free_limit: int | None = None
+        """The limit to use if neither an option nor RabbitMQ's configuration has one."""
         self.config: ServeConfig | None = None
         self._startup_log = ""
         self._request = StartRequest(server.tools)
@@ -72,6 +74,8 @@ class RunBroker:
     def _start(self, environment: Mapping[str, str]) -> None:
         given, server = self.given, self._server
         config = collect(given, environment)
+        if config.disk_free_limit_origin == "default":
+            given = {**given, "disk_free_limit": self.disk_free_limit}
         is_quiet = not (
             self._is_serving or given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL")
         )

@@ -50,6 +50,8 @@ class Supervisor:
 
     is_set_up = False
     """Whether the scripts have already succeeded on the stored data."""
+    disk_free_limit: int | None = None
+    """The default of `--disk-free-limit`."""
 
     def __init__(self, given: Mapping[str, Any], container: Container) -> None:
         self.own_config = config = own_settings(given)
@@ -123,6 +125,7 @@ class Supervisor:
     def _serve(self, server: ServerProcess, stack: ExitStack) -> int:
         broker = RunBroker(server, self._given, is_repeat=False, is_serving=True)
         broker.report = lambda text: logger.info("%s", text)
+        broker.disk_free_limit = self.disk_free_limit
         setup = Setup(server, broker, self._container)
         if self.is_set_up:
             setup.on_failure = _warn_of_failed_script

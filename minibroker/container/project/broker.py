@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
+import shutil
 import signal
 import threading
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from ..admin.projects import Project
-from ..node.config import ServeConfig
-from ..node.listeners import ready_lines
-from ..node.option_error import OptionError
-from ..shared.file_events import wait_for_file
-from ..storage.segments.segment import is_segment
-from .description import Container
-from .project_control import LOG, STOP_REQUEST, make_private, summary
-from .rabbitmq_tools.client import NodeClient
-from .rabbitmq_tools.errors import Failure
-from .server_process import ServerProcess
-from .setup.run_broker import default_login
-from .setup.serving import Supervisor
+from ...admin.projects import Project
+from ...node.config import ServeConfig
+from ...node.listeners import ready_lines
+from ...node.option_error import OptionError
+from ...node.ports import Ports
+from ...shared.file_events import wait_for_file
+from ...storage.segments.segment import is_segment
+from ..description import Container
+from ..rabbitmq_tools.client import NodeClient
+from ..rabbitmq_tools.errors import Failure
+from ..server_process import ServerProcess
+from ..setup.run_broker import default_login
+from ..setup.serving import Supervisor
+from .control import STOP_REQUEST, make_private
+from .log import LOG, LimitedLog, is_standard_error
+from .summary import print_summary
 
 STOP_CHECK_INTERVAL = 0.25
 """Seconds between checks for the file of `minibroker down`, if the system cannot report it."""
-logger = logging.getLogger("minibroker.serve")
+DISK_FREE_LIMIT, DISK_FREE_DIVISOR = 50_000_000, 10
+"""The free space at which publishers are blocked: RabbitMQ's default, or a tenth of a tiny disk."""
 
 
 class ProjectBroker(Supervisor):
@@ -37,7 +42,8 @@ class ProjectBroker(Supervisor):
         given: The command-line values, which include a data directory.
         container: The Compose file's service.
         project: The record, with its variant and that variant's `own_data` already chosen.
-        origin: The items of `Project.run` that describe the command.
+        origin: The items of `Project.run` that describe the start, including its `notices`.
+        command: The value for `Project.command`.
     """
 
     def __init__(
@@ -46,9 +52,12 @@ class ProjectBroker(Supervisor):
         container: Container,
         project: Project,
         origin: Mapping[str, Any],
+        command: dict[str, Any],
     ) -> None:
         super().__init__(given, container)
-        self._project, self._origin = project, origin
+        self._project, self._origin, self._command = project, origin, command
+        self._log: LimitedLog | None = None
+        """The log, if the broker runs in the background."""
         assert self.own_config.data is not None
         self._data = Path(self.own_config.data).absolute()
         project.data = data = str(self._data)
@@ -63,9 +72,14 @@ class ProjectBroker(Supervisor):
     def run(self) -> int:
         """Serve until a signal or `minibroker down` arrives, and return the exit status."""
         self._project.save()
+        disk = shutil.disk_usage(next(x for x in (self._data, *self._data.parents) if x.exists()))
+        self.disk_free_limit = min(DISK_FREE_LIMIT, disk.total // DISK_FREE_DIVISOR)
         threading.Thread(target=self._wait_for_stop_request, daemon=True).start()
         try:
-            return super().run()
+            with ExitStack() as stack:
+                if is_standard_error(log := self._project.folder / LOG):
+                    self._log = stack.enter_context(LimitedLog(log))
+                return super().run()
         except OptionError as error:
             if self.is_set_up or not (self._is_own_data and self._has_data()):
                 raise
@@ -73,7 +87,8 @@ class ProjectBroker(Supervisor):
             raise OptionError(f"{error}; {advice}") from None
         finally:
             self._project.run = {}
-            self._project.save()
+            with suppress(OSError):  # on a full disk, the record stays as it would after a kill
+                self._project.save()
 
     def _has_data(self) -> bool:
         return any(is_segment(each.name) for each in self._data.glob("*"))
@@ -86,36 +101,58 @@ class ProjectBroker(Supervisor):
     def _announce(self, server: ServerProcess, config: ServeConfig, ready: dict[str, Any]) -> None:
         project = self._project
         user, password, vhost = default_login(config)
-        self._check_login(server, user, password, vhost)
-        project.vhost = vhost
+        notices = [*self._origin["notices"]]
+        if not self._given["keep_login"]:
+            notices += self._check_login(server, user, password, vhost)
+            project.vhost = vhost
         lines = [each for each in ready_lines(config, ready) if not each.startswith("management ")]
         lines += [f"management {ready['management']}"] if ready["management"] else []
         lines.append(f"data {project.data}")
-        if _is_standard_error(log := project.folder / LOG):
-            lines.append(f"log {log}")
+        if self._log is not None:
+            lines.append(f"log {project.folder / LOG}")
+            self._log.flush()  # `up -d` shows the log up to the moment of readiness
         project.incomplete = [each for each in project.incomplete if each != project.data]
         facts = {"pid": os.getpid(), "management": ready["management"], "lines": lines}
-        project.run = {**self._origin, **facts}
+        moved = _moved_ports(config, ready["ports"])
+        project.run = {**self._origin, **facts, "notices": notices, "moved": moved}
+        project.ports, project.command = ready["ports"], self._command
         project.save()
-        print(summary(project), flush=True)
+        if self._log is None:
+            print_summary(project, notices)
 
-    def _check_login(self, server: ServerProcess, user: str, password: str, vhost: str) -> None:
-        """Warn if the configured login has changed, and the stored users do not allow it."""
+    def _check_login(
+        self, server: ServerProcess, user: str, password: str, vhost: str
+    ) -> list[str]:
+        """Return a warning if the configured login has changed, and no stored user allows it."""
         project = self._project
         login = f"{project.directory}\0{user}\0{password}\0{vhost}"
         digest = hashlib.sha256(os.fsencode(login)).hexdigest()
         is_unchanged = self._is_new or digest == project.logins.get(str(self._data))
         if is_unchanged or _can_log_in(server, user, password, vhost):
             project.logins[str(self._data)] = digest
-            return
+            return []
         data = "all data with `minibroker down -v`" if self._is_own_data else project.data
-        logger.warning(
-            "the login has changed since the data was created, so the user %r cannot log in to "
-            "the virtual host %r with the configured password. Use the earlier login, set this "
-            "one with `minibroker declare user`, `declare vhost` and `declare permissions`, or "
-            "delete %s",
-            user, vhost, data,
-        )  # fmt: skip
+        warning = (
+            f"warning: the login has changed since the data was created, so the user {user!r} "
+            f"cannot log in to the virtual host {vhost!r} with the configured password. Use the "
+            "earlier login, set this one with `minibroker declare user`, `declare vhost` and "
+            f"`declare permissions`, or delete {data}"
+        )
+        return [warning]
+
+
+def _moved_ports(config: ServeConfig, bound: Ports) -> list[tuple[str, int, int]]:
+    """Return the title, the configured port and the actual one of each moved messaging listener."""
+    if not config.listeners[0].port:  # the user has asked for free ports
+        return []
+    moved = []
+    for each in config.listeners:
+        ports = bound.get(each.name, [])
+        configured = {it.port for it in config.listeners if it.name == each.name}
+        others = [it for it in ports if it not in configured]
+        if each.is_replaceable and not each.protocol.is_http and each.port not in ports and others:
+            moved.append((each.protocol.service.upper(), each.port, others[0]))
+    return list(dict.fromkeys(moved))
 
 
 def _can_log_in(server: ServerProcess, user: str, password: str, vhost: str) -> bool:
@@ -125,7 +162,3 @@ def _can_log_in(server: ServerProcess, user: str, password: str, vhost: str) -> 
         return bool(is_valid and node.find("permissions", vhost, user))
     except Failure:  # a script has started the node under another name
         return True
-
-
-def _is_standard_error(file: Path) -> bool:
-    return file.exists() and os.path.samestat(os.fstat(2), file.stat())

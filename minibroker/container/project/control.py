@@ -15,16 +15,17 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 
-from ..admin.projects import RECORD, Project, all_projects
-from ..common.real_time import monotonic
-from ..errors import LogLocked
-from ..processes.stopping import stop_child
-from ..shared import take_over
-from ..shared.launching import start_detached
-from ..storage.segments.lock import DirectoryLock
-from .server_process import STOP_TIMEOUT
+from ...admin.projects import RECORD, Project
+from ...common.real_time import monotonic
+from ...errors import LogLocked
+from ...processes.stopping import stop_child
+from ...shared import take_over
+from ...shared.launching import start_detached
+from ...storage.segments.lock import DirectoryLock
+from ..server_process import STOP_TIMEOUT
+from .log import LOG, PREVIOUS_LOG, LogReader, rotate
 
-LOG, PREVIOUS_LOG, STOP_REQUEST = "broker.log", "previous.log", "stop"
+STOP_REQUEST = "stop"
 POLL_INTERVAL, NOTICE_AFTER = 0.02, 3.0
 DOWN_TIMEOUT = STOP_TIMEOUT + 10
 """Seconds that `down` waits. The supervising process kills its broker before that."""
@@ -36,24 +37,20 @@ def make_private(directory: Path) -> None:
     directory.chmod(0o700)
 
 
-def summary(project: Project) -> str:
-    """Return the lines with a running broker's URLs and files."""
-    return "\n".join(project.run["lines"])
-
-
-def claim(directory: Path) -> tuple[Project, DirectoryLock | None]:
+def claim(project: Project) -> tuple[Project, DirectoryLock | None]:
     """Return a project with its lock, or without it if its broker is ready. Raises `OSError`.
 
     This waits while another process starts or stops the broker.
     """
-    folder, notice_time = Project.load(directory).folder, monotonic() + NOTICE_AFTER
+    folder, notice_time = project.folder, monotonic() + NOTICE_AFTER
+    env_file_name = project.env_file_name
     while True:
         make_private(folder)
         try:
             lock = DirectoryLock(folder)
         except LogLocked as locked:
-            project = Project.load(directory)
-            if _is_run_by(project, locked) and not (folder / STOP_REQUEST).exists():
+            project = project.reloaded()
+            if project.is_run_by(locked) and not (folder / STOP_REQUEST).exists():
                 return project, None
             if monotonic() >= notice_time:
                 notice_time = inf
@@ -61,26 +58,10 @@ def claim(directory: Path) -> tuple[Project, DirectoryLock | None]:
             time.sleep(POLL_INTERVAL)
         else:
             (folder / STOP_REQUEST).unlink(missing_ok=True)
-            project = Project.load(directory)
-            project.run = {}
+            project = project.reloaded()
+            project.run, project.env_file_name = {}, env_file_name
             project.save()  # without a run that was killed, and even if this start fails
             return project, lock
-
-
-def _is_run_by(project: Project, locked: LogLocked) -> bool:
-    return bool(project.run) and project.run["pid"] == locked.process
-
-
-def running_projects() -> list[Project]:
-    """Return the projects whose brokers are ready."""
-    found = []
-    for each in (each for each in all_projects() if each.run):
-        with suppress(OSError):
-            try:
-                DirectoryLock(each.folder).release()
-            except LogLocked as locked:
-                found += [each] if _is_run_by(each, locked) else []
-    return found
 
 
 def start_in_background(project: Project, lock: DirectoryLock, words: Sequence[str]) -> int:
@@ -91,27 +72,26 @@ def start_in_background(project: Project, lock: DirectoryLock, words: Sequence[s
     """
     log = project.folder / LOG
     with lock, suppress(OSError):
-        log.replace(log.with_name(PREVIOUS_LOG))
+        rotate(log)
     # -P: a module in the project's directory must not shadow one that the broker imports.
     command = [sys.executable, "-P", "-m", "minibroker", "up", *words]
-    with log.open("ab") as output, log.open(errors="replace") as written:
-        written.seek(output.tell())  # Windows may not have renamed the previous log
+    with log.open("ab") as output:
         null = subprocess.DEVNULL
         process = start_detached(command, stdin=null, stdout=null, stderr=output)
-        try:
-            while True:
-                status, started = process.poll(), Project.load(Path(project.directory))
-                print(written.read(), end="", file=sys.stderr, flush=True)
-                if started.run and not status:
-                    print(summary(started))
-                    process.returncode = 0  # it outlives this process
-                    return 0
-                if status is not None:
-                    return status if status > 0 else 1
-                time.sleep(POLL_INTERVAL)
-        except BaseException:
-            stop_child(process, DOWN_TIMEOUT)
-            raise
+    written = LogReader(log, with_previous=False)
+    try:
+        while True:
+            status, is_ready = process.poll(), bool(project.reloaded().run)
+            print(written.read(), end="", file=sys.stderr, flush=True)
+            if is_ready and not status:
+                process.returncode = 0  # it outlives this process
+                return 0
+            if status is not None:
+                return status if status > 0 else 1
+            time.sleep(POLL_INTERVAL)
+    except BaseException:
+        stop_child(process, DOWN_TIMEOUT)
+        raise
 
 
 def stop(project: Project) -> tuple[DirectoryLock, bool]:

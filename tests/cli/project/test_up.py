@@ -1,4 +1,4 @@
-"""`minibroker up` and `down`, and how the other commands find a project's broker."""
+"""`minibroker up` and `down`, and the data that they keep."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import signal
 import stat
 import subprocess
 import sys
-from contextlib import nullcontext
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -16,70 +15,16 @@ import pika
 import pytest
 
 from minibroker import Broker
-from minibroker.admin.api import Api
-from minibroker.admin.projects import Project, all_projects, find_project
-from minibroker.cli import main
-from minibroker.container import compose, project_control
-from minibroker.container.project_broker import ProjectBroker
+from minibroker.admin.projects import Project
+from minibroker.container import compose
+from minibroker.container.project.lookup import locate
 from minibroker.management import serve
 
-from ..container.compose.conftest import Project as ComposeProject
-from ..support.servers.serve import CliProcess, environment
-from ..support.waiting import TIMEOUT, wait_until
-from .test_run import posix
-
-COMPOSE = """
-services:
-  mq:
-    image: rabbitmq:4.2
-    environment: {RABBITMQ_DEFAULT_USER: shop, RABBITMQ_DEFAULT_PASS: secret,
-                  RABBITMQ_DEFAULT_VHOST: eu}
-"""
-
-
-class Shell:
-    """Runs commands in this process, in a working directory that starts as `home/shop`."""
-
-    def __init__(self, home, monkeypatch, capfd):
-        self.home, self._monkeypatch, self._capfd = home, monkeypatch, capfd
-        self.output = self.errors = ""
-        self.project = self.cd("shop")
-
-    def cd(self, name):
-        (directory := self.home / name).mkdir(parents=True, exist_ok=True)
-        self._monkeypatch.chdir(directory)
-        return directory
-
-    def __call__(self, line, status=0):
-        self._capfd.readouterr()
-        found = main(line.split())
-        self.output, self.errors = self._capfd.readouterr()
-        assert found == status, self.errors
-        return self.output
-
-    def up(self, options=""):
-        """Start the broker in the background, and return its lines by their first word."""
-        lines = self(f"up -d --port 0 --metrics none {options}").splitlines()
-        return dict(each.split(" ", 1) for each in lines)
-
-    def record(self, directory, **fields):
-        """Store a project with a data directory, as if it had been started."""
-        project = Project(str(self.cd(directory)), **{"vhost": "/", **fields})
-        project.own_data[""] = project.data = str(project.folder / "data")
-        Path(project.data).mkdir(parents=True)
-        project.save()
-        return project
-
-
-@pytest.fixture
-def sh(tmp_path, monkeypatch, capfd):
-    for name in list(os.environ):
-        if name.startswith(("COMPOSE_", "MINIBROKER_", "RABBITMQ_")):
-            monkeypatch.delenv(name)
-    monkeypatch.setenv("PYTHONPATH", environment()["PYTHONPATH"])
-    yield Shell(tmp_path.resolve(), monkeypatch, capfd)
-    for each in all_projects():
-        project_control.stop(each)[0].release()
+from ...container.compose.conftest import Project as ComposeProject
+from ...support.servers.serve import CliProcess, environment
+from ...support.waiting import TIMEOUT, wait_until
+from ..test_run import posix
+from .conftest import COMPOSE
 
 
 def log_in(url, login):
@@ -99,7 +44,7 @@ def test_the_supervisor_sleeps_while_its_broker_works(sh):
         return waits() == before
 
     sh.up()
-    threads = Path(f"/proc/{find_project().run['pid']}/task")
+    threads = Path(f"/proc/{locate().active.run['pid']}/task")
     wait_until(stays_asleep)
     assert "has stopped" in sh("down")
 
@@ -111,7 +56,7 @@ def test_a_project_keeps_its_messages_until_down_v(sh, monkeypatch):
     log_in(lines["ready"], "shop:secret")
     with urlopen(lines["management"], timeout=TIMEOUT) as page:  # although the tag has no web UI
         assert b"<html" in page.read()
-    assert find_project().run["management"] == lines["management"]
+    assert locate().active.run["management"] == lines["management"]
     assert "Server startup complete" in Path(lines["log"]).read_text()
     assert "WARNING" not in sh.errors
     for each in (lines["data"], Path(lines["log"]).parent) if os.name != "nt" else ():
@@ -146,7 +91,7 @@ def test_a_project_keeps_its_messages_until_down_v(sh, monkeypatch):
     assert "order-7" in sh("peek orders")
     assert f"deleted {lines['data']}" in sh("down -v")
     assert not Path(lines["data"]).exists()
-    assert find_project() is None
+    assert locate().active is None
     assert [each.name for each in sh.project.iterdir() if each.is_file()] == ["compose.yaml"]
 
 
@@ -174,7 +119,7 @@ def test_only_a_changed_login_that_fails_is_reported(sh):
 def test_a_killed_broker_starts_again_and_its_process_id_is_never_signalled(sh):
     sh.up()
     sh("declare queue jobs")
-    project = find_project()
+    project = locate().active
     os.kill(project.run["pid"], signal.SIGKILL)
     os.waitpid(project.run["pid"], 0)
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as other:
@@ -214,8 +159,8 @@ def test_a_failing_init_container_stops_only_the_first_start(sh):
     sh("up -d --port 0 --no-management --compose-scripts", status=2)
     assert "the init container setup failed" in sh.errors
     assert "`minibroker down -v`" in sh.errors
-    assert Project.load(sh.project).incomplete  # so the next start does not ignore a failure
-    assert find_project() is None
+    assert Project.load(sh.project, "").incomplete  # so the next start does not ignore a failure
+    assert locate().active is None
     file.write_text(COMPOSE + setup.replace(" c}", "}"))
     sh.up("--no-management --compose-scripts")
     assert "WARNING" not in sh.errors
@@ -290,32 +235,6 @@ def test_an_unreadable_service_is_not_replaced_by_a_default_broker(sh):
     assert not isinstance(caught.value, compose.NoService)
 
 
-def test_the_nearest_project_is_found(sh, monkeypatch):
-    running = {"started_in": str(sh.home / "repo"), "run": {"pid": 1}}
-    sh.record("shop/a", vhost=None)  # its start has failed
-    sh.record("stopped/docker", started_in=str(sh.home / "stopped"))
-    sh.record("shop")
-    sh.record("shop/inner")
-    sh.record("shop", name="ci")
-    sh.record("repo/docker", **running)
-    for directory, expected in {
-        "shop": "shop", "shop/a/b": "shop", "shop/inner/a": "shop/inner", "shopping": None,
-        ".": None, "repo/docker": "repo/docker", "repo/src": "repo/docker", "stopped": None,
-    }.items():  # fmt: skip
-        sh.cd(directory)
-        found = find_project()
-        assert (found and (found.directory, found.name)) == (
-            expected and (str(sh.home / expected), "")
-        ), directory
-    sh.record("repo/other", **running)
-    sh.cd("repo")
-    sh("queues", status=2)
-    assert "several brokers were started here" in sh.errors
-    monkeypatch.setenv("COMPOSE_PROJECT_NAME", "ci")
-    sh.cd("shop/inner")
-    assert find_project().directory == str(sh.project)
-
-
 def test_down_v_leaves_the_data_of_other_projects(sh):
     outer, named = sh.record("shop"), sh.record("shop/inner", name="ci")
     (sh.cd("shop/inner") / "compose.yaml").write_text(COMPOSE)
@@ -346,7 +265,7 @@ def test_down_v_deletes_the_data_of_one_compose_file(sh, last, options, status, 
         (sh.project / name).touch()
     sh(f"down -v {options}", status)
     assert [key for key, each in project.own_data.items() if Path(each).exists()] == left
-    assert list(find_project().own_data) == left
+    assert list(locate().active.own_data) == left
 
 
 def test_down_names_the_command_for_a_project_elsewhere(sh):
@@ -403,42 +322,6 @@ def test_the_flag_and_the_variable_win_over_the_project(sh, monkeypatch):
         sh(f"queues --url {url}")
         monkeypatch.setenv("MINIBROKER_URL", url)
         sh("queues")
-
-
-@pytest.mark.parametrize(("port", "is_rejected"), [(15672, True), (15673, False)])
-@pytest.mark.parametrize(("text", "options"), [("{", ""), (COMPOSE, "--definitions missing.json")])
-def test_after_a_failed_start_commands_do_not_use_another_projects_broker(
-    sh, text, options, port, is_rejected
-):
-    sh.record(
-        "other", run={"pid": 1, "lines": ["ready x"], "management": f"http://127.0.0.1:{port}"}
-    )
-    sh.cd("shop")
-    Api()  # it connects only for a request
-    (sh.project / "compose.yaml").write_text(text)
-    sh(f"up --port 0 {options}", status=2)
-    sh.cd("shop/src")
-    with pytest.raises(ValueError, match=r"belongs to .*other") if is_rejected else nullcontext():
-        Api()
-    Api("http://localhost:15672")
-    sh("down -v")
-    Api()
-
-
-@pytest.fixture
-def started(monkeypatch):
-    """Make `up` record its start and return at once, and collect the data directories."""
-    found = []
-
-    def run(broker):
-        broker._project.vhost = "/"
-        broker._project.save()
-        found.append(broker._project.data)
-        Path(found[-1]).mkdir(exist_ok=True)
-        return 0
-
-    monkeypatch.setattr(ProjectBroker, "run", run)
-    return found
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,39 @@
+"""`minibroker logs`: shows the log of `minibroker up -d`."""
+
+from __future__ import annotations
+
+import argparse
+
+from ...container.project.log import LOG, LogReader
+from .. import count
+from .arguments import add_command, started_project
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of `minibroker logs`."""
+    parser.description = (
+        "Show the log of the broker that `minibroker up -d` has started for this project, "
+        "beginning with the previous start."
+    )
+    parser.epilog = "Exit status: 0 on success, 2 if there is no log."
+    parser.add_argument(
+        "-f", "--follow", action="store_true", help="show new lines until the broker stops"
+    )
+    parser.add_argument(
+        "-n", "--tail", type=count, metavar="N", help="begin with the last N lines (default: all)"
+    )
+    add_command(parser, _run, file_flag=None)
+
+
+def _run(options: argparse.Namespace) -> None:
+    project = started_project(options)
+    log = project.folder / LOG
+    is_foreground = project.is_running() and f"log {log}" not in project.run["lines"]
+    if is_foreground or not log.exists():
+        raise ValueError(f"the broker of {project} was started without -d, to log to its terminal")
+    reader = LogReader(log, with_previous=True)
+    lines = reader.read().splitlines(keepends=True)
+    first = 0 if options.tail is None else max(len(lines) - options.tail, 0)
+    print("".join(lines[first:]), end="", flush=True)
+    for text in reader.follow(project.is_running) if options.follow else ():
+        print(text, end="", flush=True)

@@ -1,0 +1,79 @@
+"""`minibroker restart`: repeats the last `minibroker up`, with the project's current files."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from ...admin.projects import Project
+from ...container.project import control
+from ...container.project.lookup import locate
+from .arguments import add_command, started_project
+from .settings import Settings, resolve
+from .stored_command import StoredCommand
+from .up import start
+
+_ADVICE = "run `minibroker down` and `minibroker up -d` with its options instead"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of `minibroker restart`."""
+    parser.description = (
+        "Start this project's broker again in the background, with the options of its last "
+        "`minibroker up` and the current Compose file. The data is kept. If the new settings are "
+        "invalid, or a script has changed, the broker is left running."
+    )
+    parser.epilog = "Exit status: 0 on success, 2 for any failure."
+    parser.add_argument(
+        "--compose-scripts",
+        action=argparse.BooleanOptionalAction,
+        help="whether to run the set-up scripts on this machine although they have changed",
+    )
+    add_command(parser, _run)
+
+
+def _run(options: argparse.Namespace) -> int:
+    project = started_project(options)
+    if not project.command:
+        raise ValueError(f"the options for the broker of {project} are not stored; {_ADVICE}")
+    stored = StoredCommand(**project.command)
+    if stored.omitted:
+        names = " and ".join(stored.omitted)
+        raise ValueError(f"{names} may contain a password, and so is not stored; {_ADVICE}")
+    with stored.repeated() as given:
+        if options.compose_scripts is not None:
+            given["compose_scripts"] = options.compose_scripts
+        settings = resolve(project.reloaded(), given, is_quiet=True)
+        _check_environment(project, stored, given, settings)
+        if not options.compose_scripts:
+            _check_scripts(stored, settings)
+        control.stop(project)[0].release()
+        return start({**given, "detach": True})
+
+
+def _check_environment(
+    project: Project, stored: StoredCommand, given: Mapping[str, Any], settings: Settings
+) -> None:
+    """Reject a shell in which the same command would start another broker than before."""
+    missing = sorted({*stored.variables} - {*os.environ, *settings.container.used_variables})
+    if missing and settings.fingerprint.hashes["settings"] != stored.hashes["settings"]:
+        raise ValueError(
+            f"the broker was started with {', '.join(missing)} in the environment; set the same "
+            f"variables here, or {_ADVICE}"
+        )
+    if (now := locate(given["compose"], given["env_file"] or ()).own).folder != project.folder:
+        raise ValueError(f"the options of {project} now select the project {now}; {_ADVICE}")
+
+
+def _check_scripts(stored: StoredCommand, settings: Settings) -> None:
+    """Reject the scripts to which the user has not consented in their current form."""
+    hashes = settings.fingerprint.scripts()
+    changed = [name for name, each in hashes.items() if each is None or each not in stored.scripts]
+    if changed:
+        raise ValueError(
+            f"{' and '.join(changed)} may have changed since the last start, and would run on "
+            "this machine, outside any container. Read the scripts, and pass --compose-scripts to "
+            "run them or --no-compose-scripts to skip those of the Compose file"
+        )

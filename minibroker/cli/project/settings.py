@@ -1,0 +1,121 @@
+"""Resolves the settings of a project's broker from the arguments of `minibroker up`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ...admin.projects import Project, all_projects, folder_name
+from ...common.userfiles import absolute_path
+from ...container.compose import NoService
+from ...container.compose.discovery import likely_files, project_files, variant_of
+from ...container.compose.text_files import shown
+from ...container.description import Container
+from ...container.project.fingerprint import Fingerprint
+from ...container.setup.serving import own_settings
+from ...node.config import ServeConfig
+from .. import setup_options
+
+MAX_LIKELY_FILES = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The result of `resolve`."""
+
+    options: dict[str, Any]
+    """The command-line values with which the broker starts."""
+    config: ServeConfig
+    """The same options with the environment applied, but without RabbitMQ's configuration."""
+    container: Container
+    fingerprint: Fingerprint
+    notices: list[str]
+    """The decisions that the user may not expect."""
+
+
+def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) -> Settings:
+    """Apply the Compose file and the defaults of `up`, and choose the project's data directory.
+
+    This changes `project` without saving it. Raises `OptionError` or `OSError`.
+    """
+    env_files = [absolute_path(each) for each in given["env_file"] or ()]
+    files = project_files(given["compose"] or [""], os.environ, env_files)
+    project.started_in, project.variant = str(Path.cwd().resolve()), variant_of(files)
+    own = own_settings(given)
+    given = {
+        **given,
+        "preload": "yes",
+        "web_ui": "yes",
+        "title": own.settings.title or project.title,
+    }
+    name = folder_name("data", project.variant) if project.variant else "data"
+    is_nested = bool(files) and str(files[0].parent.resolve()) != project.directory
+    if own.data is None:
+        # The directory of a volume belongs to the project that has the Compose file.
+        default = str(project.folder / name) if is_nested else None
+        given["data"] = project.own_data.get(project.variant, default)
+    options, container, notices = _apply_files(project, given, files, is_quiet)
+    if is_nested:
+        notices.append(
+            f"this Git repository has a broker of its own, with the settings of {shown(files[0])}; "
+            "to share that project's broker instead, pass the file with -f"
+        )
+    if own.data is None:
+        data = Path(options["data"] or project.folder / name)  # the volume's, as with `serve`
+        options["data"] = project.own_data[project.variant] = str(data.absolute())
+        notices += [] if given["compose"] else _earlier_data(project, options["data"])
+    else:
+        project.disown(own.data)
+    config = own_settings(options)
+    return Settings(options, config, container, Fingerprint(options, config, container), notices)
+
+
+def _apply_files(
+    project: Project, given: Mapping[str, Any], files: list[Path], is_quiet: bool
+) -> tuple[dict[str, Any], Container, list[str]]:
+    """Apply the Compose file. Without one, or without RabbitMQ in it, use the defaults."""
+    notices = []
+    if files or given["compose"] or given["rabbitmq_service"]:
+        try:
+            with_files = {**given, "compose": given["compose"] or [""]}
+            return *setup_options.resolve(with_files, is_quiet), []
+        except NoService as error:
+            if given["compose"]:
+                raise
+            notices.append(f"starting a default broker, because {error}")
+    else:
+        if project.directory != project.started_in:
+            notices.append(f"using the project {project}")
+        likely = [shown(each) for each in likely_files(Path(project.directory))[:MAX_LIKELY_FILES]]
+        advice = f"; to use {' or '.join(likely)}, run `minibroker down`, and pass it with -f"
+        notices.append(
+            f"found no Compose file, so the broker has the default settings{advice * bool(likely)}"
+        )
+    return *setup_options.resolve({**given, "compose_scripts": None}), notices
+
+
+def _earlier_data(project: Project, data: str) -> list[str]:
+    """Name the data that the user may expect, after omitting an option or moving the project."""
+    earlier = [project]
+    if not project.vhost:  # this is the project's first start
+        earlier += [each for each in all_projects() if _may_precede(each, project)]
+    return [
+        f"the queues of an earlier start for {each} are not loaded; to use them, restart with its "
+        f"--compose option or with --data {each.data}"
+        for each in earlier
+        if each.vhost and each.data and each.data != data and Path(each.data).exists()
+    ]
+
+
+def _may_precede(other: Project, project: Project) -> bool:
+    """Return whether `other` was started from the same place, or seems to have been moved here."""
+    old, new = Path(other.directory), Path(project.directory)
+    if old == new:  # `.env` has got a name since the last start
+        return not other.compose_name and bool(project.env_file_name)
+    if other.name not in {project.name, ""}:
+        return False
+    is_moved = (old.name == new.name or old.parent == new.parent) and not old.exists()
+    return is_moved or other.started_in == project.started_in

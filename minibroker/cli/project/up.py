@@ -1,0 +1,143 @@
+"""`minibroker up`: `serve --compose` with the project's data directory and the web UI."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any
+
+from ...admin.projects import Project
+from ...container.project import control
+from ...container.project.broker import ProjectBroker
+from ...container.project.lookup import locate
+from ...container.project.summary import describe_owner, print_notices, print_summary
+from ...container.server_process import StartupError
+from ...node.process import CANNOT_START
+from .. import serve, setup_options
+from .settings import resolve
+from .stored_command import KEEP_LOGIN, StoredCommand, key_of, to_words
+
+SECTIONS = {
+    "common options": "compose-scripts|port|data",
+    "Compose and set-up scripts": "compose|service|init|copy",
+    "RabbitMQ version and configuration": "profile|floating-image|bitnami|config|.*definitions"
+    "|default-queue-type",
+    "MQTT and STOMP": ".*(mqtt|stomp).*",
+    "addresses": "host|map-.*|unix",
+    "users and logins": "user|vhost|loopback-users|anonymous-.*|auth-mechanisms|cert-login-from",
+    "web UI, HTTP API and metrics": ".*management.*|title|cors-.*|history|metrics.*",
+    "disk and memory": "fsync|disk-.*|drop-oldest|memory-limit",
+    "limits and timeouts": "max-.*|.*-max|.*-timeout|heartbeat",
+    "TLS": "tls-.*",
+    "logging, supervision and testing": ".*",
+}
+"""The sections of the help. An option is in the first one whose pattern matches its name."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of `docker compose up`, and the options of `minibroker serve`."""
+    parser.usage = "%(prog)s [-d] [-f FILE] [options] [SERVICE]"
+    parser.description = (
+        "Start the project's broker, like the RabbitMQ service of its Compose file, or with the "
+        "default settings if there is none. It has the web UI, and keeps its data until "
+        "`minibroker down -v`. Commands in the project's directory and below it use this broker."
+    )
+    parser.epilog = "Exit status: 0 on success or if it is already running, 2 if it cannot start."
+    groups = {title: parser.add_argument_group(title) for title in SECTIONS}
+    parser._action_groups.sort(key=lambda each: each.title not in SECTIONS)  # --help comes last
+
+    def section(name: str) -> argparse._ArgumentGroup:
+        return next(groups[it] for it in SECTIONS if re.fullmatch(SECTIONS[it], name))
+
+    common = groups["common options"]
+    common.add_argument(
+        "-d", "--detach", action="store_true", help="run in the background; return when it is ready"
+    )
+    common.add_argument(
+        "-f",
+        "--file",
+        dest="compose",
+        action="append",
+        metavar="FILE",
+        help="use this Compose file instead of searching for one; repeatable",
+    )
+    common.add_argument(
+        "--env-file",
+        action="append",
+        metavar="FILE",
+        help="take the Compose file's variables from this file instead of .env; repeatable",
+    )
+    section("service").add_argument(
+        "rabbitmq_service",
+        nargs="?",
+        metavar="SERVICE",
+        help="the name of the RabbitMQ service, if the Compose file has several",
+    )
+    parser.add_argument(KEEP_LOGIN, action="store_true", help=argparse.SUPPRESS)
+    setup_options.add_arguments(parser, section)
+    serve.add_options(parser, ["ctl-dir", "preload", "web-ui"], section)
+    parser._option_string_actions[
+        "--data"
+    ].help = "use your own data directory, which `down -v` never deletes"
+    parser.set_defaults(run=lambda options: start(vars(options)))
+
+
+def start(given: Mapping[str, Any]) -> int:
+    """Start the broker unless it is running, and return the exit status."""
+    try:
+        project, lock = control.claim(locate(given["compose"], given["env_file"] or ()).to_start())
+        if lock is None:
+            running = f"the broker of {project} is already running (process {project.run['pid']})"
+            print_summary(project, [running, *_unapplied_changes(project, given)])
+            return 0
+        if not given["detach"]:
+            with lock:
+                return _serve(project, given)
+        status = control.start_in_background(project, lock, to_words(given))
+        if status == 0 and (project := project.reloaded()).run:
+            print_summary(project, project.run["notices"])
+    except KeyboardInterrupt:
+        return 130
+    except (OSError, StartupError, ValueError) as error:
+        serve.print_failure(error)
+        return CANNOT_START
+    return status
+
+
+def _serve(project: Project, given: Mapping[str, Any]) -> int:
+    settings = resolve(project, given)
+    key = project.command["key"] if given["keep_login"] and project.command else key_of(given)
+    command = asdict(StoredCommand.of(given, settings, key))
+    origin = {"notices": settings.notices, "has_env_files": bool(given["env_file"])}
+    try:
+        return ProjectBroker(settings.options, settings.container, project, origin, command).run()
+    except StartupError as error:
+        serve.print_failure(error)
+        fixed = {each.port for each in settings.config.listeners if not each.is_replaceable}
+        print_notices(filter(None, map(describe_owner, sorted(fixed))))
+        return CANNOT_START
+
+
+def _unapplied_changes(project: Project, given: Mapping[str, Any]) -> list[str]:
+    """Compare a running broker with the one that its command would start now."""
+    advice = "to apply that, run `minibroker down` and start it again"
+    if not project.command:
+        return ["it runs an earlier version of MiniBroker; to upgrade it, run `down` and `up`"]
+    stored, notices = StoredCommand(**project.command), []
+    if to_words({**given, "rabbitmq_service": None}) and key_of(given) != stored.key:
+        notices.append(f"it was started with other options; {advice}")
+    elif given["rabbitmq_service"] not in {None, stored.service}:
+        notices.append(f"it was not started as the service {given['rabbitmq_service']}; {advice}")
+    try:
+        with stored.repeated() as earlier:
+            settings = resolve(project.reloaded(), earlier, is_quiet=True)
+            changes = settings.fingerprint.changes_since(stored.hashes)
+    except (OSError, ValueError) as error:
+        return [*notices, f"its settings have changed, and cannot be applied as they are: {error}"]
+    if changes:
+        advice = advice if stored.omitted else "to apply that, run `minibroker restart`"
+        verb = "has" if len(changes) == 1 else "have"
+        notices.append(f"{', '.join(changes)} {verb} been modified since the start; {advice}")
+    return notices

@@ -1,0 +1,179 @@
+"""`minibroker restart` repeats a start, without a stored password or a changed script."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pika
+import pytest
+
+from minibroker.admin.projects import data_home
+from minibroker.container.project import control, fingerprint
+from minibroker.container.project.broker import ProjectBroker
+from minibroker.container.project.lookup import locate
+
+from .conftest import COMPOSE
+
+SETUP = """
+  setup:
+    image: rabbitmq:4.2
+    depends_on: [mq]
+    command: sh /setup/main.sh
+    volumes: ['${PWD}/setup:/setup']
+"""
+FILES = {
+    "shop/compose.yaml": COMPOSE.replace("4.2", "${TAG:-4.2}") + SETUP,
+    "shop/setup/main.sh": "rabbitmqctl add_vhost a; . /setup/more",
+    "shop/setup/more": "true",
+    "shop/setup/definitions.json": "{}",
+    "shop/own.sh": "true",
+}
+
+
+@pytest.fixture
+def restarts(sh, monkeypatch):
+    """Make `up` store its command and return, and collect the command lines of `restart`."""
+    found = []
+
+    def run(broker):
+        broker._project.vhost, broker._project.command = "/", broker._command
+        broker._project.save()
+        return 0
+
+    def start(project, lock, words):
+        lock.release()
+        found.append(words)
+        return 0
+
+    monkeypatch.setattr(ProjectBroker, "run", run)
+    monkeypatch.setattr(control, "start_in_background", start)
+    monkeypatch.setenv("PWD", str(sh.project))
+    sh.write(FILES)
+    return found
+
+
+@pytest.mark.integration
+def test_a_restart_keeps_the_options_data_and_users_but_stores_no_password(sh):
+    sh.write({"shop/docker/mq.yaml": "services: {mq: {image: 'rabbitmq:${TAG}'}}"})
+    sh.write({"shop/dev.env": "TAG=4.2"})
+    options = "-f docker/mq.yaml --env-file dev.env --user ann:hunter2 --vhost eu mq"
+    sh.up(options)
+    sh("declare queue jobs")
+    first = locate().active.run["pid"]
+    sh.write({"shop/dev.env": "TAG=3.13"})
+    sh.cd("shop/src")
+    sh("up")
+    assert (
+        "dev.env has been modified since the start; to apply that, run `minibroker restart`"
+        in sh.errors
+    )
+    url = sh("restart mq").split()[1]
+    assert "minibroker up:" not in sh.errors
+    assert locate().active.run["pid"] != first
+    assert "3.13" in sh("status")
+    assert "jobs" in sh("queues")
+    assert "guest" not in sh("users")
+    pika.BlockingConnection(pika.URLParameters(url.replace("//", "//ann:hunter2@") + "/eu")).close()
+    sh.cd("shop")
+    sh.up(options)
+    assert sh.errors.count("\n") == 1
+    files = filter(Path.is_file, data_home(os.environ).rglob("*"))
+    assert [each for each in files if b"hunter2" in each.read_bytes()] == []
+
+    sh.write({"shop/docker/mq.yaml": "{"})
+    sh("restart", status=2)
+    assert "running" in sh("ps")
+
+
+@pytest.mark.parametrize(
+    ("changes", "name"),
+    [
+        ({}, None),
+        ({"setup/definitions.json": "{ }"}, None),
+        ({".env": "TAG=3.13"}, None),
+        ({"compose.yaml": FILES["shop/compose.yaml"].replace("secret", "other")}, None),
+        ({"setup/main.sh": "rabbitmqctl add_vhost b"}, "the init container setup"),
+        ({"setup/more": "false"}, "the init container setup"),
+        ({"compose.yaml": FILES["shop/compose.yaml"].replace("sh /", "bash /")}, "the init"),
+        ({"compose.override.yaml": "services: {mq: {post_start: [command: ls]}}"}, "post_start"),
+        ({"compose.override.yaml": "services: {setup: {environment: [RUN=ls]}}"}, "the init"),
+        ({"own.sh": "false"}, "--init own.sh"),
+    ],
+)
+def test_a_changed_script_requires_new_consent(sh, restarts, monkeypatch, changes, name):
+    sh("up --compose-scripts --init own.sh")
+    sh.write({f"shop/{path}": text for path, text in changes.items()})
+    monkeypatch.setenv("PWD", str(sh.cd("shop/src")))
+    sh("restart", status=2 if name else 0)
+    if name:
+        assert sh.errors.startswith(f"minibroker restart: {name}")
+        assert not restarts
+        sh("restart --no-compose-scripts", status=2 if name == "--init own.sh" else 0)
+        sh("restart --compose-scripts")
+    assert restarts[-1] == ["--init", "own.sh", "--compose-scripts"]
+
+
+def test_scripts_whose_files_cannot_all_be_compared_always_require_consent(
+    sh, restarts, monkeypatch
+):
+    monkeypatch.setattr(fingerprint, "MAX_ENTRIES", 2)
+    sh("up --compose-scripts")
+    sh("restart", status=2)
+    sh("restart --compose-scripts")
+
+
+def test_skipped_scripts_stay_skipped(sh, restarts):
+    sh("up --no-compose-scripts")
+    sh.write({"shop/setup/more": "false"})
+    sh("restart")
+    assert restarts == [["--no-compose-scripts"]]
+
+
+@pytest.mark.parametrize(
+    "option", ["--tls-password hunter2", "--anonymous-password hunter2", "--init 'P=hunter2 ls'"]
+)
+def test_a_start_that_requires_a_password_is_not_repeated(sh, restarts, option):
+    sh(f"up --no-compose-scripts --tls-cert cert.pem {option}")
+    assert "hunter2" not in repr(locate().active)
+    sh("restart", status=2)
+    assert sh.errors.startswith(f"minibroker restart: {option.split()[0]}")
+
+
+@pytest.mark.parametrize(
+    ("name", "env_file", "is_required"),
+    [("TAG", "", True), ("MINIBROKER_PORT", "", True), ("TAG", "TAG=3", False), ("X", "", False)],
+)
+def test_a_variable_of_the_first_shell_is_not_dropped_silently(
+    sh, restarts, monkeypatch, name, env_file, is_required
+):
+    sh.write({"shop/.env": env_file})
+    monkeypatch.setenv(name, "3")
+    sh("up --no-compose-scripts")
+    sh("restart")
+    monkeypatch.delenv(name)
+    sh("restart", status=2 if is_required else 0)
+    assert (f"with {name} in the environment" in sh.errors) is is_required
+
+
+def test_a_restart_does_not_start_another_project(sh, restarts):
+    sh.cd("blog/app")
+    sh("up")
+    project = locate().active
+    sh.write({"blog/compose.yaml": COMPOSE})
+    sh(f"restart --project-directory {project.directory}", status=2)
+    assert "now select the project" in sh.errors
+
+
+@pytest.mark.parametrize("command", ["restart", "logs", "ps", "down -v"])
+def test_the_name_of_another_service_is_rejected(sh, restarts, command):
+    sh("up --no-compose-scripts")
+    sh(f"{command} db", status=2)
+    assert "its service is mq" in sh.errors
+    assert Path(locate().active.data).exists()
+
+
+@pytest.mark.parametrize("command", ["restart", "logs"])
+def test_without_a_project_the_error_says_how_to_start_one(sh, command):
+    sh(command, status=2)
+    assert "start one with `minibroker up -d`" in sh.errors
