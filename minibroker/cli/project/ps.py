@@ -8,12 +8,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...admin.projects import Project, all_projects
-from ...server.protocols import AMQP, MANAGEMENT
 from ..remote.text import print_notice, table
 from .arguments import add_command, location_of
 
 TITLES = "PROJECT", "STATUS", "AMQP", "WEB UI", "OTHER PORTS", "DATA", "DIRECTORY"
-_MAIN = [[each.name_with(tls) for tls in (False, True)] for each in (AMQP, MANAGEMENT)]
+_MAIN_LISTENERS = ("amqp", "amqp/ssl"), ("http", "https")
+"""RabbitMQ's names for the listeners that have a column of their own."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,7 +40,7 @@ def _run(options: argparse.Namespace) -> None:
 
 def _row(project: Project) -> list[str]:
     ports = dict(project.ports)
-    main = [[port for name in names for port in ports.pop(name, ())] for names in _MAIN]
+    main = [[port for name in names for port in ports.pop(name, ())] for names in _MAIN_LISTENERS]
     others = [port for each in ports.values() for port in each]
     return [
         project.title,
