@@ -185,8 +185,8 @@ class Api(HttpApi):
     def _describe_failure(self, error: Exception) -> str:
         if isinstance(error, ConnectionRefusedError) and self.project is not None:
             return (
-                f"the broker of {self.address} is not running; start it with `minibroker up`, or "
-                "select another broker with --url"
+                f"the broker of {self.address} is not running; start it with "
+                f"{self.project.start_commands()}, or select another broker with --url"
             )
         if isinstance(error, LogLocked):
             return str(error)

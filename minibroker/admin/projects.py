@@ -48,6 +48,7 @@ class Project:
     """The data directories that `up` has chosen, which are the only ones that `down -v` deletes.
 
     The key is the variant: the name of the Compose file, or empty for a default name or no file.
+    `/SERVICE` follows it if `up` was given a further RabbitMQ service of that file.
     """
     incomplete: list[str] = field(default_factory=list)
     """The data directories on which no start has run all scripts yet."""
@@ -104,18 +105,26 @@ class Project:
     def __str__(self) -> str:
         return f"{self.directory} ({self.compose_name})" if self.compose_name else self.directory
 
-    def is_running(self) -> bool:
-        """Return whether the broker of `run` still holds the lock, which a kill releases."""
+    def start_commands(self) -> str:
+        """Name the commands that start the broker. Only `restart` repeats its options."""
+        has_options = self.command.get("words") and not self.command["omitted"]
+        return "`minibroker up`" + " (`minibroker restart` repeats its options)" * bool(has_options)
+
+    def locked(self, name: str = "lock") -> LogLocked | None:
+        """Return the error with the process that holds a lock. `up` does from start to stop."""
         from ..storage.segments.lock import DirectoryLock  # noqa: PLC0415 -- slow to import
 
-        if self.run:
-            try:
-                DirectoryLock(self.folder).release()
-            except LogLocked as locked:
-                return self.is_run_by(locked)
-            except OSError:
-                pass
-        return False
+        try:
+            with suppress(OSError):
+                DirectoryLock(self.folder, name).release()
+        except LogLocked as locked:
+            return locked
+        return None
+
+    def is_running(self) -> bool:
+        """Return whether the broker of `run` still holds the lock, which a kill releases."""
+        locked = self.locked() if self.run else None
+        return locked is not None and self.is_run_by(locked)
 
     def is_run_by(self, locked: LogLocked) -> bool:
         """Return whether the holder of the lock is the broker of `run`, and so is ready."""
@@ -133,10 +142,13 @@ class Project:
         from ..storage.segments.windows import retry_on_windows  # noqa: PLC0415 -- slow to import
 
         temporary = self.folder / f"{RECORD}.new"
-        with temporary.open("w", encoding="ascii") as file:
-            json.dump({name: getattr(self, name) for name in self.__slots__}, file)
-            file.flush()
-            os.fsync(file.fileno())
+        try:
+            with temporary.open("w", encoding="ascii") as file:
+                json.dump({name: getattr(self, name) for name in self.__slots__}, file)
+                file.flush()
+                os.fsync(file.fileno())
+        except OSError as error:  # that of a full disk has no file name
+            raise OSError(error.errno, error.strerror, str(self.folder)) from None
         retry_on_windows(lambda: temporary.replace(self.folder / RECORD))  # `up -d` polls it
 
 

@@ -81,6 +81,14 @@ LATER_OPTIONS = {
 """The options that would have made a released abbreviation ambiguous, as one set for each release,
 oldest first. Such an abbreviation continues to mean the older option.
 """
+_AFTER_COMMAND = "write it after the command, as in `minibroker up {} FILE`"
+COMPOSE_ADVICE = {
+    **{each: _AFTER_COMMAND.format(each) for each in ("-f", "--file", "--env-file")},
+    **dict.fromkeys(("-p", "--project-name"), "set COMPOSE_PROJECT_NAME instead"),
+    "stop": "`minibroker down` stops the broker and keeps its data",
+    "start": "`minibroker restart` starts the broker with its last options",
+}
+"""What to use instead of Compose's first argument."""
 EXIT_STATUS_HELP = """exit status:
   0  success, including a server that was stopped by a signal
   1  failure: a forced stop (second signal), an unexpected tour result, a corrupt
@@ -180,6 +188,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # On Windows, a pipe's encoding cannot represent most characters.
         sys.stdout.reconfigure(errors="backslashreplace")
     parser = make_parser()
+    for first in (sys.argv[1:] if arguments is None else arguments)[:1]:
+        if first in COMPOSE_ADVICE:
+            parser.error(f"unknown argument {first}; {COMPOSE_ADVICE[first]}")
     options = parser.parse_args(arguments)
     if options.run is None:
         parser.print_help()

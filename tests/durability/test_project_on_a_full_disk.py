@@ -20,9 +20,11 @@ def test_a_runaway_publisher_leaves_free_space_and_down_v_works_without_any(
     monkeypatch.setenv("XDG_DATA_HOME", str(disk.data))
     monkeypatch.setenv("PYTHONPATH", environment()["PYTHONPATH"])
     monkeypatch.chdir(tmp_path)
-    assert main(["up", "-d", "--port=0", "--no-management"]) == 0
+    assert main(["up", "-d", "--port=0", "--metrics=none"]) == 0
     try:
         url, confirmed = capfd.readouterr().out.split()[1], 0
+        assert main(["status"]) == 0
+        assert not capfd.readouterr().err
         client = pika.BlockingConnection(pika.URLParameters(f"{url}/?blocked_connection_timeout=0"))
         channel = client.channel()
         channel.confirm_delivery()
@@ -32,6 +34,8 @@ def test_a_runaway_publisher_leaves_free_space_and_down_v_works_without_any(
                 channel.basic_publish(
                     "", "uploads", os.urandom(20_000), pika.BasicProperties(delivery_mode=2)
                 )
+        assert main(["status"]) == 0
+        assert "warning: publishers are blocked" in capfd.readouterr().err
         assert 50 < confirmed < 200
         assert shutil.disk_usage(disk.data).free > 200_000
         disk.fill()

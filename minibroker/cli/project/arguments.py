@@ -57,19 +57,25 @@ def _run(command: str, run: Run, options: argparse.Namespace) -> int:
 def location_of(options: argparse.Namespace) -> Location:
     """Return the project that the arguments select. Raises `ValueError` or `OSError`."""
     location = locate(options.compose, options.env_file or (), options.project_directory)
-    project, name = location.active or location.own, options.service
+    project, name = project_of(location), options.service
     own = project.command.get("service")
     if name and name != own and project.is_stored:  # `down -v db` must not delete the broker's data
         known = f"; its service is {own}" if own else ""
+        known = (
+            "; to name a Compose file, use --file" if name.endswith((".yml", ".yaml")) else known
+        )
         raise ValueError(f"the broker of {project} was not started as the service {name}{known}")
     return location
 
 
-def started_project(options: argparse.Namespace) -> Project:
-    """Return the project whose broker the commands use. Raises `ValueError` if there is none."""
-    location = location_of(options)
-    project = location.active or location.own
-    if not project.is_stored:
+def project_of(location: Location) -> Project:
+    """Return the project that `ps`, `logs` and `restart` describe. It may be new."""
+    return location.active or location.stopped or location.own
+
+
+def started_project(location: Location) -> Project:
+    """Return the result of `project_of`. Raises `ValueError` if `up` has never tried it."""
+    if not (project := project_of(location)).is_stored:
         raise ValueError(
             f"no broker was started for {project}; start one with `minibroker up -d`, or list the "
             "projects with `minibroker ps --all`"

@@ -53,7 +53,8 @@ def _select(options: argparse.Namespace) -> tuple[Project, str | None]:
     if files and (any(options.compose or ()) or variant_of(files)):
         if not files[0].exists():
             raise ValueError(f"{files[0]} does not exist")
-        return location.own, variant_of(files)
+        last, variant = location.own.variant, variant_of(files)
+        return location.own, last if last.partition("/")[0] == variant else variant
     project = location.started or location.own
     if options.volumes and not (files or options.project_directory):
         here = str(Path.cwd().resolve())
@@ -78,7 +79,7 @@ def _delete(project: Project, variant: str | None) -> None:
     if deleted := control.delete_data(project, variant):
         print(f"deleted {deleted}")
     for name, data in project.own_data.items():
-        print(f"kept {data}, which belongs to {name or 'the default Compose file'}")
+        print(f"kept {data}, which belongs to {name.lstrip('/') or 'the default Compose file'}")
 
 
 def _show_other_projects() -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 
+from ...container.project.control import is_active
 from ...container.project.log import LOG, LogReader
-from .. import count
-from .arguments import add_command, started_project
+from .arguments import add_command, location_of, started_project
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -20,13 +20,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-f", "--follow", action="store_true", help="show new lines until the broker stops"
     )
     parser.add_argument(
-        "-n", "--tail", type=count, metavar="N", help="begin with the last N lines (default: all)"
+        "-n",
+        "--tail",
+        type=_count_or_all,
+        metavar="N",
+        help="begin with the last N lines (default: all)",
     )
     add_command(parser, _run, file_flag=None)
 
 
+def _count_or_all(text: str) -> int | None:
+    if text != "all" and not text.isdecimal():
+        raise argparse.ArgumentTypeError("expected a number of lines, or all")
+    return None if text == "all" else int(text)
+
+
 def _run(options: argparse.Namespace) -> None:
-    project = started_project(options)
+    project = started_project(location_of(options))
     log = project.folder / LOG
     is_foreground = project.is_running() and f"log {log}" not in project.run["lines"]
     if is_foreground or not log.exists():
@@ -35,5 +45,5 @@ def _run(options: argparse.Namespace) -> None:
     lines = reader.read().splitlines(keepends=True)
     first = 0 if options.tail is None else max(len(lines) - options.tail, 0)
     print("".join(lines[first:]), end="", flush=True)
-    for text in reader.follow(project.is_running) if options.follow else ():
+    for text in reader.follow(lambda: is_active(project)) if options.follow else ():
         print(text, end="", flush=True)

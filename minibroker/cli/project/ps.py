@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ...admin.projects import Project, all_projects
 from ..remote.text import print_notice, table
-from .arguments import add_command, location_of
+from .arguments import add_command, location_of, project_of
 
 TITLES = "PROJECT", "STATUS", "AMQP", "WEB UI", "OTHER PORTS", "DATA", "DIRECTORY"
 _MAIN_LISTENERS = ("amqp", "amqp/ssl"), ("http", "https")
@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run(options: argparse.Namespace) -> None:
     location = None if options.all else location_of(options)
-    projects = [location.active or location.own] if location else sorted(all_projects(), key=str)
+    projects = [project_of(location)] if location else sorted(all_projects(), key=str)
     rows = [_row(each) for each in projects if each.vhost or each.own_data]
     print(*table(TITLES, rows), sep="\n")
     if location and not rows:
@@ -44,11 +44,19 @@ def _row(project: Project) -> list[str]:
     others = [port for each in ports.values() for port in each]
     return [
         project.title,
-        "running" if project.is_running() else "stopped",
+        _status(project),
         *(", ".join(map(str, each)) for each in (*main, others)),
         f"{_data_size(project) / 1e6:,.1f} MB",
         project.directory + ("" if os.path.isdir(project.directory) else " (deleted)"),  # noqa: PTH112 -- `Path` may raise
     ]
+
+
+def _status(project: Project) -> str:
+    if project.is_running():
+        return "running"
+    if project.locked():
+        return "starting"
+    return "stopped" if project.vhost else "failed"
 
 
 def _data_size(project: Project) -> int:

@@ -5,12 +5,16 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from ...admin.projects import Project
+from ...common.userfiles import absolute_path
+from ...container.compose.discovery import project_files
 from ...container.project import control
 from ...container.project.lookup import locate
-from .arguments import add_command, started_project
+from .arguments import add_command, location_of, started_project
 from .settings import Settings, resolve
 from .stored_command import StoredCommand
 from .up import start
@@ -22,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of `minibroker restart`."""
     parser.description = (
         "Start this project's broker again in the background, with the options of its last "
-        "`minibroker up` and the current Compose file. The data is kept. If the new settings are "
+        "`minibroker up` and the current Compose file. The data is kept. If the Compose file is "
         "invalid, or a script has changed, the broker is left running."
     )
     parser.epilog = "Exit status: 0 on success, 2 for any failure."
@@ -35,22 +39,36 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(options: argparse.Namespace) -> int:
-    project = started_project(options)
+    project = started_project(replace(location_of(options), enclosing=None))  # like `down`
     if not project.command:
-        raise ValueError(f"the options for the broker of {project} are not stored; {_ADVICE}")
+        cause = "was started by an earlier version" if project.vhost else "has never started"
+        raise ValueError(f"the broker of {project} {cause}; {_ADVICE}")
     stored = StoredCommand(**project.command)
     if stored.omitted:
         names = " and ".join(stored.omitted)
         raise ValueError(f"{names} may contain a password, and so is not stored; {_ADVICE}")
+    named = _named_files(vars(options))
     with stored.repeated() as given:
+        if not named <= _named_files({**given, "compose": given["compose"] or [""]}):
+            raise ValueError(f"the broker was started with other files; {_ADVICE}")
         if options.compose_scripts is not None:
             given["compose_scripts"] = options.compose_scripts
         settings = resolve(project.reloaded(), given, is_quiet=True)
         _check_environment(project, stored, given, settings)
         if not options.compose_scripts:
             _check_scripts(stored, settings)
-        control.stop(project)[0].release()
-        return start({**given, "detach": True})
+        with control.stopped_for_restart(project):
+            status = start({**given, "detach": True})
+    if status:
+        raise ValueError("the broker is stopped; correct the cause, and run this command again")
+    return 0
+
+
+def _named_files(given: Mapping[str, Any]) -> set[Path]:
+    env_files = [absolute_path(each) for each in given["env_file"] or ()]
+    return {
+        each.resolve() for each in (*env_files, *project_files(given["compose"] or (), os.environ))
+    }
 
 
 def _check_environment(
@@ -63,6 +81,8 @@ def _check_environment(
             f"the broker was started with {', '.join(missing)} in the environment; set the same "
             f"variables here, or {_ADVICE}"
         )
+    if stored.service and not settings.container.service:
+        raise ValueError(f"there is no Compose file with the service {stored.service}; {_ADVICE}")
     if (now := locate(given["compose"], given["env_file"] or ()).own).folder != project.folder:
         raise ValueError(f"the options of {project} now select the project {now}; {_ADVICE}")
 

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from ...admin.projects import Project, all_projects, folder_name
 from ...common.userfiles import absolute_path
-from ...container.compose import NoService
+from ...container.compose import NoService, main_service
 from ...container.compose.discovery import likely_files, project_files, variant_of
 from ...container.compose.text_files import shown
 from ...container.description import Container
 from ...container.project.fingerprint import Fingerprint
+from ...container.project.lookup import down_command
 from ...container.setup.serving import own_settings
 from ...node.config import ServeConfig
+from ...node.option_error import OptionError
 from .. import setup_options
 
 MAX_LIKELY_FILES = 3
@@ -44,6 +47,10 @@ def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) 
     env_files = [absolute_path(each) for each in given["env_file"] or ()]
     files = project_files(given["compose"] or [""], os.environ, env_files)
     project.started_in, project.variant = str(Path.cwd().resolve()), variant_of(files)
+    if service := given["rabbitmq_service"]:
+        with suppress(OptionError):  # `_apply_files` reports it
+            if service != main_service(given["compose"] or [""], os.environ, env_files):
+                project.variant += f"/{service}"
     own = own_settings(given)
     given = {
         **given,
@@ -61,7 +68,7 @@ def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) 
     if is_nested:
         notices.append(
             f"this Git repository has a broker of its own, with the settings of {shown(files[0])}; "
-            "to share that project's broker instead, pass the file with -f"
+            "to share that project's broker instead, name the file in COMPOSE_FILE"
         )
     if own.data is None:
         data = Path(options["data"] or project.folder / name)  # the volume's, as with `serve`
@@ -103,8 +110,9 @@ def _earlier_data(project: Project, data: str) -> list[str]:
     if not project.vhost:  # this is the project's first start
         earlier += [each for each in all_projects() if _may_precede(each, project)]
     return [
-        f"the queues of an earlier start for {each} are not loaded; to use them, restart with its "
-        f"--compose option or with --data {each.data}"
+        f"the queues of an earlier start for {each} are not loaded; to use them, run `down`, and "
+        f"`up` with that start's Compose file and service or with --data {each.data}"
+        + ("" if each is project else f"; to delete them, run `{down_command(each)} -v`")
         for each in earlier
         if each.vhost and each.data and each.data != data and Path(each.data).exists()
     ]

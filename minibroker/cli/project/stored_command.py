@@ -34,6 +34,7 @@ class StoredCommand:
     """`PWD`, which a Compose file may use."""
     variables: list[str]
     """The names of the shell's variables that may have had an effect."""
+    has_env_files: bool
     service: str
     hashes: dict[str, Any]
     """The `Fingerprint` of the settings and files."""
@@ -58,6 +59,7 @@ class StoredCommand:
             directory=str(Path.cwd()),
             shell_directory=os.environ.get("PWD"),
             variables=[each for each in os.environ if each in used or each.startswith(prefixes)],
+            has_env_files=bool(given["env_file"]),
             service=container.service,
             hashes=settings.fingerprint.hashes,
             scripts=[*settings.fingerprint.scripts().values()],

@@ -75,6 +75,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SERVICE",
         help="the name of the RabbitMQ service, if the Compose file has several",
     )
+    # `docker compose up --wait` does what `-d` does here.
+    parser.add_argument("--wait", dest="detach", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(KEEP_LOGIN, action="store_true", help=argparse.SUPPRESS)
     setup_options.add_arguments(parser, section)
     serve.add_options(parser, ["ctl-dir", "preload", "web-ui"], section)
@@ -91,7 +93,8 @@ def start(given: Mapping[str, Any]) -> int:
         if lock is None:
             running = f"the broker of {project} is already running (process {project.run['pid']})"
             print_summary(project, [running, *_unapplied_changes(project, given)])
-            return 0
+            is_other = given["rabbitmq_service"] not in {None, project.command.get("service")}
+            return CANNOT_START if is_other else 0
         if not given["detach"]:
             with lock:
                 return _serve(project, given)
@@ -110,13 +113,15 @@ def _serve(project: Project, given: Mapping[str, Any]) -> int:
     settings = resolve(project, given)
     key = project.command["key"] if given["keep_login"] and project.command else key_of(given)
     command = asdict(StoredCommand.of(given, settings, key))
-    origin = {"notices": settings.notices, "has_env_files": bool(given["env_file"])}
+    broker = ProjectBroker(settings.options, settings.container, project, settings.notices, command)
     try:
-        return ProjectBroker(settings.options, settings.container, project, origin, command).run()
+        return broker.run()
     except StartupError as error:
         serve.print_failure(error)
         fixed = {each.port for each in settings.config.listeners if not each.is_replaceable}
-        print_notices(filter(None, map(describe_owner, sorted(fixed))))
+        owners = [*filter(None, map(describe_owner, sorted(fixed)))]
+        advice = "to run both, pass another --port, and change this project's URLs to match"
+        print_notices(owners and [*owners, advice])
         return CANNOT_START
 
 
@@ -128,7 +133,7 @@ def _unapplied_changes(project: Project, given: Mapping[str, Any]) -> list[str]:
     stored, notices = StoredCommand(**project.command), []
     if to_words({**given, "rabbitmq_service": None}) and key_of(given) != stored.key:
         notices.append(f"it was started with other options; {advice}")
-    elif given["rabbitmq_service"] not in {None, stored.service}:
+    if given["rabbitmq_service"] not in {None, stored.service}:
         notices.append(f"it was not started as the service {given['rabbitmq_service']}; {advice}")
     try:
         with stored.repeated() as earlier:

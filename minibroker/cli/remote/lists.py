@@ -150,6 +150,8 @@ def run_status(api: Api, options: Namespace) -> None:
     rows = list(_overview(overview))
     width = max(len(name) for name, _ in rows)
     print(*(f"{name:<{width}}  {as_text(value)}" for name, value in rows), sep="\n")
+    if reason := overview.get("minibroker_blocked"):
+        print_warnings([f"publishers are blocked: {reason}"])
     if "minibroker_version" in overview:
         with suppress(NotFound):  # an older version
             print_warnings(api.get("inactive-settings"))

@@ -10,7 +10,8 @@ Source: the Compose specification; Docker's Dockerfile reference.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -34,26 +35,32 @@ def translate(given: Mapping[str, Any], environment: Mapping[str, str]) -> Trans
         OptionError: A file is invalid, too large or unreadable, the service is ambiguous, or a
             script requires consent.
     """
+    with _reading():
+        from .translation import translate_project  # noqa: PLC0415 -- slow to import
+
+        return translate_project(given, environment)
+
+
+def main_service(
+    names: Sequence[str], environment: Mapping[str, str], env_files: Sequence[Path]
+) -> str:
+    """Return the name of the first RabbitMQ server. Raises `NoService` or `OptionError`."""
+    with _reading():
+        from .project import Project  # noqa: PLC0415 -- slow to import
+        from .selection import Services  # noqa: PLC0415 -- as above
+
+        return Services(Project(names, environment, env_files)).servers()[0].name
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
     if find_spec("yaml") is None:
         raise OptionError(f"--compose requires PyYAML: {install_command('yaml')}")
     from .source import ProjectTooLarge  # noqa: PLC0415 -- only for --compose
-    from .translation import translate_project  # noqa: PLC0415 -- slow to import
 
     try:
-        return translate_project(given, environment)
+        yield
     except ProjectTooLarge as error:
         raise OptionError(str(error)) from None
     except OSError as error:
         raise OptionError(f"{error.filename} cannot be read: {error.strerror}") from None
-
-
-def lacks_broker(
-    files: Sequence[Path], environment: Mapping[str, str], env_files: Sequence[Path]
-) -> bool:
-    """Return whether the files are readable, and have no RabbitMQ service."""
-    given = {"compose": [*map(str, files)], "env_file": env_files, "compose_scripts": False}
-    try:
-        translate(given, environment)
-    except OptionError as error:
-        return isinstance(error, NoService)
-    return False

@@ -47,17 +47,22 @@ class Services:
         if name:
             choices = list_choices(name, project.service_names)
             raise OptionError(f"{project.label} has no service {name!r}{choices}")
-        found = list(self._with_rabbitmq)
-        if len(found) > 1:
-            found = list(filter(_may_be_server, found)) or found
-            found = [each for each in found if project.is_enabled(each.section)] or found
-        if len(found) == 1:
-            return found[0]
-        if found:
-            names = ", ".join(each.name for each in found)
+        first, *others = self.servers()
+        if others:
+            names = ", ".join(each.name for each in (first, *others))
             raise OptionError(
                 f"{project.label} has several RabbitMQ services; choose one with --service: {names}"
             )
+        return first
+
+    def servers(self) -> list[Service]:
+        """Return the likely RabbitMQ servers. Raises `OptionError` if there is none."""
+        project, found = self._project, list(self._with_rabbitmq)
+        if len(found) > 1:
+            found = list(filter(_may_be_server, found)) or found
+            found = [each for each in found if project.is_enabled(each.section)] or found
+        if found:
+            return found
         errors = sorted(self._errors, key=lambda each: "rabbit" not in each.lower())
         causes = [*project.problems, *(str(self._errors[each]) for each in errors)]
         raise (OptionError if causes else NoService)(

@@ -17,6 +17,7 @@ from ...node.config import ServeConfig
 from ...node.listeners import ready_lines
 from ...node.option_error import OptionError
 from ...node.ports import Ports
+from ...server.protocols import MANAGEMENT
 from ...shared.file_events import wait_for_file
 from ...storage.segments.segment import is_segment
 from ..description import Container
@@ -42,7 +43,7 @@ class ProjectBroker(Supervisor):
         given: The command-line values, which include a data directory.
         container: The Compose file's service.
         project: The record, with its variant and that variant's `own_data` already chosen.
-        origin: The items of `Project.run` that describe the start, including its `notices`.
+        notices: The decisions to report once the broker is ready.
         command: The value for `Project.command`.
     """
 
@@ -51,11 +52,11 @@ class ProjectBroker(Supervisor):
         given: Mapping[str, Any],
         container: Container,
         project: Project,
-        origin: Mapping[str, Any],
+        notices: list[str],
         command: dict[str, Any],
     ) -> None:
         super().__init__(given, container)
-        self._project, self._origin, self._command = project, origin, command
+        self._project, self._notices, self._command = project, notices, command
         self._log: LimitedLog | None = None
         """The log, if the broker runs in the background."""
         assert self.own_config.data is not None
@@ -101,7 +102,7 @@ class ProjectBroker(Supervisor):
     def _announce(self, server: ServerProcess, config: ServeConfig, ready: dict[str, Any]) -> None:
         project = self._project
         user, password, vhost = default_login(config)
-        notices = [*self._origin["notices"]]
+        notices = [*self._notices, *self._check_port(config, ready["ports"])]
         if not self._given["keep_login"]:
             notices += self._check_login(server, user, password, vhost)
             project.vhost = vhost
@@ -114,11 +115,19 @@ class ProjectBroker(Supervisor):
         project.incomplete = [each for each in project.incomplete if each != project.data]
         facts = {"pid": os.getpid(), "management": ready["management"], "lines": lines}
         moved = _moved_ports(config, ready["ports"])
-        project.run = {**self._origin, **facts, "notices": notices, "moved": moved}
+        project.run = {**facts, "notices": notices, "moved": moved}
         project.ports, project.command = ready["ports"], self._command
         project.save()
         if self._log is None:
             print_summary(project, notices)
+
+    def _check_port(self, config: ServeConfig, bound: Ports) -> list[str]:
+        """Return a notice if the AMQP port has changed since the last start without `--port`."""
+        name = config.listeners[0].name
+        earlier, now = self._project.ports.get(name, [])[:1], bound.get(name, [])[:1]
+        if self._given["port"] or not earlier or earlier == now:
+            return []
+        return [f"the AMQP port has changed: it was {earlier[0]} at the last start"]
 
     def _check_login(
         self, server: ServerProcess, user: str, password: str, vhost: str
@@ -142,7 +151,7 @@ class ProjectBroker(Supervisor):
 
 
 def _moved_ports(config: ServeConfig, bound: Ports) -> list[tuple[str, int, int]]:
-    """Return the title, the configured port and the actual one of each moved messaging listener."""
+    """Return the option, the configured port and the actual one of each listener that has moved."""
     if not config.listeners[0].port:  # the user has asked for free ports
         return []
     moved = []
@@ -150,9 +159,10 @@ def _moved_ports(config: ServeConfig, bound: Ports) -> list[tuple[str, int, int]
         ports = bound.get(each.name, [])
         configured = {it.port for it in config.listeners if it.name == each.name}
         others = [it for it in ports if it not in configured]
-        if each.is_replaceable and not each.protocol.is_http and each.port not in ports and others:
-            moved.append((each.protocol.service.upper(), each.port, others[0]))
-    return list(dict.fromkeys(moved))
+        is_dialled = each.protocol is MANAGEMENT or not each.protocol.is_http
+        if each.is_replaceable and is_dialled and each.port not in ports and others:
+            moved.append((each.protocol.option, each.port, others[0]))
+    return list(dict.fromkeys(moved))[::-1]  # AMQP is in the last line
 
 
 def _can_log_in(server: ServerProcess, user: str, password: str, vhost: str) -> bool:

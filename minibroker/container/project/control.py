@@ -10,8 +10,8 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
 
@@ -26,6 +26,8 @@ from ..server_process import STOP_TIMEOUT
 from .log import LOG, PREVIOUS_LOG, LogReader, rotate
 
 STOP_REQUEST = "stop"
+RESTART_LOCK = "restart"
+"""Held from the stop to the new start, so that `logs -f` continues."""
 POLL_INTERVAL, NOTICE_AFTER = 0.02, 3.0
 DOWN_TIMEOUT = STOP_TIMEOUT + 10
 """Seconds that `down` waits. The supervising process kills its broker before that."""
@@ -113,6 +115,19 @@ def stop(project: Project) -> tuple[DirectoryLock, bool]:
         (project.folder / STOP_REQUEST).touch()
         was_running = True
         time.sleep(POLL_INTERVAL)
+
+
+@contextmanager
+def stopped_for_restart(project: Project) -> Iterator[None]:
+    """Stop a project's broker, which the block starts again. Raises `LogLocked` or `OSError`."""
+    with DirectoryLock(project.folder, RESTART_LOCK):
+        stop(project)[0].release()
+        yield
+
+
+def is_active(project: Project) -> bool:
+    """Return whether a project's broker is starting, running, stopping or being restarted."""
+    return bool(project.locked() or project.locked(RESTART_LOCK))
 
 
 def delete_data(project: Project, variant: str) -> str | None:

@@ -37,6 +37,8 @@ class Location:
     """Whether `started` was found before any Compose file."""
     enclosing: Project | None = None
     """The project that stands in for `own` until its start, if its files have no RabbitMQ."""
+    stopped: Project | None = None
+    """Without any of those, the only project that was started here with an option, as with `-f`."""
 
     @property
     def active(self) -> Project | None:
@@ -85,22 +87,33 @@ def _search(here: Path, files: list[Path], env_files: Sequence[Path]) -> Locatio
     home = _home(files, root) if files else None
     scope = [each for each in (here, *here.parents) if root is None or each.is_relative_to(root)]
     if home is not None:
-        scope = [*([each for each in scope if home in each.parents] or [here]), home]
+        below = [each for each in scope if home in each.parents]
+        scope = [*dict.fromkeys([here, *below, home])]
     own = _load(home or here, env_files, here)
-    running = [each for each in all_projects() if each.run and _has_shell_name(each)]
+    others = [each for each in all_projects() if each.vhost and _has_shell_name(each)]
     for directory in scope:
         found = own if directory == home else _load(directory, env_files)
         if not found.run and not env_files:
-            found = _started_in(directory, running, home) or found
+            running = [each for each in _started_in(directory, others, home) if each.run]
+            found = _only(running) or found
         if found.vhost and (found.run or home in {None, directory}):
             is_own = home is None and found.directory == str(directory)
             return Location(files, found if is_own else own, found, directory != home)
     enclosing = None
     if home is not None and home not in {root, home.parent}:
         enclosing = _search(home.parent, default_files(home.parent), ()).active
-    if enclosing and not compose.lacks_broker(files, os.environ, env_files):
-        enclosing = None
-    return Location(files, own, None, enclosing=enclosing)
+    if enclosing and _lacks_broker(files, env_files):
+        return Location(files, own, None, enclosing=enclosing)
+    stopped = [each for directory in scope for each in _started_in(directory, others, home)]
+    return Location(files, own, None, stopped=stopped[0] if len(stopped) == 1 else None)
+
+
+def _lacks_broker(files: list[Path], env_files: Sequence[Path]) -> bool:
+    try:
+        compose.main_service([*map(str, files)], os.environ, env_files)
+    except OptionError as error:
+        return isinstance(error, compose.NoService)
+    return False
 
 
 def _home(files: list[Path], root: Path | None) -> Path:
@@ -119,18 +132,24 @@ def _home(files: list[Path], root: Path | None) -> Path:
     return compose_directory if is_shared and not _load(root).vhost else root
 
 
-def _started_in(directory: Path, running: list[Project], home: Path | None) -> Project | None:
-    """Return the project that was selected here with an option, as in `up -f docker/mq.yaml`."""
-    found = [
+def _started_in(directory: Path, projects: list[Project], home: Path | None) -> list[Project]:
+    """Return the projects that were selected here with an option, as in `up -f docker/mq.yaml`."""
+    return [
         each
-        for each in running
+        for each in projects
         if each.started_in == str(directory)
-        if each.run.get("has_env_files") or Path(each.directory) not in {directory, home}
+        if each.command.get("has_env_files") or Path(each.directory) not in {directory, home}
     ]
-    if len(found) > 1:
-        names = ", ".join(sorted(map(str, found)))
-        raise ValueError(f"several brokers were started here; select one with --compose: {names}")
-    return found[0] if found else None
+
+
+def _only(running: list[Project]) -> Project | None:
+    if len(running) > 1:
+        commands = " or ".join(sorted(f"`{down_command(each)}`" for each in running))
+        raise ValueError(
+            "several brokers were started here; run this in the directory of one, set its "
+            f"{NAME}, or stop the other with {commands}"
+        )
+    return running[0] if running else None
 
 
 def _has_shell_name(project: Project) -> bool:
@@ -162,8 +181,14 @@ def _load(directory: Path, env_files: Sequence[Path] = (), here: Path | None = N
 
 
 def _is_same_project(unnamed: Project, named: Project) -> bool:
-    """Return whether 0.5.0, which ignored a name in `.env`, stored this project without a name."""
-    if unnamed.env_file_name not in {None, named.name} or not (unnamed.vhost or unnamed.own_data):
+    """Return whether a name in `.env` belongs to a project that is stored without one.
+
+    Version 0.5.0 ignored that name, and the directory's own name is Compose's default.
+    """
+    is_default = named.name == Path(named.directory).name.lower()
+    if unnamed.env_file_name not in {None, named.name} and not is_default:
+        return False
+    if not (unnamed.vhost or unnamed.own_data):
         return False
     if not named.vhost:
         return True
@@ -193,12 +218,12 @@ def select_broker(default_port: int) -> tuple[Project | None, str | None]:
     if (other := project_on_port(default_port)) is None:
         return None, None
     if location is not None:
-        own = location.own
+        own = location.stopped or location.own
         outer = {Path(other.directory), Path(other.started_in)}
         if own.is_stored or outer & set(Path(own.directory).parents):
             raise ValueError(
-                f"the broker of {own} has not started, and the default URL belongs to {other}; "
-                "start this one with `minibroker up`, or select a broker with --url"
+                f"the broker of {own} is not running, and the default URL belongs to {other}; "
+                f"start this one with {own.start_commands()}, or select a broker with --url"
             )
     return None, f"no broker was started for this directory, so this is the broker of {other}"
 

@@ -29,9 +29,10 @@ def describe_owner(port: int) -> str | None:
     return f"the broker of {owner} is running on port {port}; `{down_command(owner)}` stops it"
 
 
-def _describe_move(protocol: str, configured: int, actual: int) -> str:
+def _describe_move(option: str, configured: int, actual: int) -> str:
+    listener = {"port": "AMQP", "management": "its web UI"}.get(option, option.upper())
     cause = describe_owner(configured) or f"another program had port {configured} at the start"
     return (
-        f"warning: this broker has {protocol} on port {actual}, so an application that connects "
-        f"to port {configured} does not reach it; {cause}"
+        f"warning: this broker has {listener} on port {actual}, so a client of port {configured} "
+        f"does not reach it. Choose a fixed port with --{option}, or free {configured}: {cause}"
     )

@@ -36,6 +36,7 @@ def _overview(request: ApiRequest) -> object:
     vhosts = counted_vhosts(request, "queue_totals")
     row: Row = {
         "minibroker_version": __version__,
+        **({"minibroker_blocked": reason} if (reason := request.broker.blocked) else {}),
         "management_version": profile.version,
         "rates_mode": "basic",
         "exchange_types": exchange_types(),

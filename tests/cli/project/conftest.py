@@ -94,7 +94,7 @@ def started(monkeypatch):
     found = []
 
     def run(broker):
-        print_notices(each for each in broker._origin["notices"] if "no Compose file" not in each)
+        print_notices(each for each in broker._notices if "no Compose file" not in each)
         broker._project.vhost = "/"
         broker._project.save()
         found.append(broker._project.data)

@@ -144,6 +144,13 @@ def test_the_data_that_0_5_0_stored_is_found_whether_or_not_the_name_was_exporte
     assert locate().active is None
 
 
+def test_the_directorys_own_name_in_the_env_file_changes_nothing(sh, started):
+    sh("up")
+    sh.write({"shop/.env": f"{NAME}=shop"})
+    sh("up")
+    assert started[0] == started[1]
+
+
 def test_each_project_has_a_down_command_that_selects_it(sh, monkeypatch):
     projects = [sh.record("shop", name=each, env_file_name="") for each in ("", "shop", "c i")]
     sh.write({"shop/.env": f"{NAME}=shop"})
@@ -177,6 +184,7 @@ def test_a_broker_that_was_selected_with_an_option_belongs_to_where_it_was_start
     [
         ("shop/.worktrees/fix", DEFAULT_PORTS, "error"),
         ("failed", DEFAULT_PORTS, "error"),
+        ("stopped", DEFAULT_PORTS, "error"),
         ("shop-fix", DEFAULT_PORTS, "warning"),
         ("shop-fix", {"http": [15673]}, "nothing"),
         ("failed", {"http": [15673]}, "nothing"),
@@ -187,6 +195,7 @@ def test_the_default_url_never_reaches_another_project_silently(
 ):
     other = sh.running("shop", ports)
     sh.write({f"{directory}/.git": "", f"{directory}/compose.yaml": COMPOSE})
+    sh.record("stopped/docker", started_in=str(sh.home / "stopped"))
     sh.cd(directory)
     if directory == "failed":
         sh("up --port 0 --env-file missing", status=2)

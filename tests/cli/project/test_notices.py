@@ -101,7 +101,8 @@ def test_a_moved_port_is_reported_last_with_the_project_that_has_it(sh):
             assert f"the broker of {other} is running on port {port}" in last
     sh("restart")
     assert f":{port}\n" in sh.output
-    assert "minibroker up:" not in sh.errors
+    notices = re.findall("minibroker up: (.*)", sh.errors)
+    assert notices == [f"the AMQP port has changed: it was {actual} at the last start"]
 
 
 @pytest.mark.parametrize(
@@ -149,6 +150,16 @@ def test_the_help_starts_with_six_options_and_groups_the_others(capsys):
     assert options[0] == ["-d", "-f", "--env-file", "--compose-scripts", "--port", "--data"]
     assert max(map(len, options)) <= 12
     assert "--keep-login" not in str(sections)
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [("-f a.yaml up", "up -f FILE"), ("-p a up", "COMPOSE_PROJECT_NAME"), ("stop", "down")],
+)
+def test_an_argument_that_only_compose_has_gets_advice(capsys, line, advice):
+    with pytest.raises(SystemExit):
+        main(line.split())
+    assert advice in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_a_large_mounted_directory_is_hashed_up_to_the_limit_from_its_top(sh, monkeypatch):

@@ -37,7 +37,8 @@ def test_ps_shows_this_project_and_with_all_every_one(sh):
 
 
 @pytest.mark.parametrize(
-    ("options", "expected"), [("", "abc"), ("-f", "abc"), ("--tail 2", "bc"), ("-n 0", "")]
+    ("options", "expected"),
+    [("", "abc"), ("-f", "abc"), ("--tail 2", "bc"), ("-n 0", ""), ("-n all", "abc")],
 )
 def test_logs_begins_with_the_previous_start(sh, options, expected):
     folder = sh.record("shop").folder
@@ -82,10 +83,12 @@ def test_the_log_is_limited_also_for_child_processes_and_keeps_the_last_lines(tm
 
 
 @pytest.mark.integration
-def test_logs_follows_until_the_broker_stops(sh):
+def test_logs_follows_a_restart_until_the_broker_stops(sh):
     sh.up("--no-management")
     command = [sys.executable, "-m", "minibroker", "logs", "-f"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as logs:
+        assert any("the set-up is done" in each for each in logs.stdout)
+        sh("restart")
         assert any("the set-up is done" in each for each in logs.stdout)
         sh("down")
         assert "stopp" in logs.stdout.read()

@@ -78,6 +78,8 @@ def test_a_restart_keeps_the_options_data_and_users_but_stores_no_password(sh):
     sh.cd("shop")
     sh.up(options)
     assert sh.errors.count("\n") == 1
+    sh("up other", status=2)
+    assert "not started as the service other" in sh.errors
     files = filter(Path.is_file, data_home(os.environ).rglob("*"))
     assert [each for each in files if b"hunter2" in each.read_bytes()] == []
 
@@ -163,6 +165,57 @@ def test_a_restart_does_not_start_another_project(sh, restarts):
     sh.write({"blog/compose.yaml": COMPOSE})
     sh(f"restart --project-directory {project.directory}", status=2)
     assert "now select the project" in sh.errors
+
+
+@pytest.mark.parametrize(
+    ("options", "status"),
+    [("", 0), ("-f compose.yaml --env-file a.env", 0), ("--env-file b.env", 2), ("-f b.yaml", 2)],
+)
+def test_a_restart_does_not_ignore_another_file(sh, restarts, options, status):
+    sh.write({"shop/a.env": "", "shop/b.env": "", "shop/b.yaml": COMPOSE})
+    sh("up --no-compose-scripts --env-file a.env")
+    sh(f"restart {options}", status)
+    assert ("with other files" in sh.errors) is bool(status)
+
+
+def test_a_restart_does_not_replace_a_missing_compose_file_with_the_defaults(sh, restarts):
+    sh("up --no-compose-scripts")
+    Path("compose.yaml").unlink()
+    sh("restart", status=2)
+    assert "no Compose file with the service mq" in sh.errors
+
+
+def test_a_failed_restart_says_that_the_broker_is_stopped(sh, restarts, monkeypatch):
+    sh("up --no-compose-scripts")
+    monkeypatch.setattr(control, "start_in_background", lambda _, lock, __: lock.release() or 2)
+    sh("restart", status=2)
+    assert "the broker is stopped" in sh.errors
+
+
+def test_a_stopped_broker_restarts_where_it_was_selected_but_not_from_another_project(sh, restarts):
+    sh.write({"blog/docker/compose.yaml": COMPOSE, "shop/web/compose.yaml": "services: {}"})
+    sh("up --no-compose-scripts")
+    sh.cd("shop/web")
+    sh("restart", status=2)
+    sh.cd("blog")
+    sh("up -f docker/compose.yaml")
+    assert "stopped" in sh("ps")
+    sh("restart")
+    assert restarts == [["--compose=docker/compose.yaml"]]
+
+
+@pytest.mark.parametrize("file", ["", "-f compose.yaml"])
+def test_each_rabbitmq_service_has_its_own_data(sh, restarts, file):
+    def data(service):
+        sh(f"up {file} {service}")
+        return Path(locate().active.data)
+
+    sh.write({"shop/compose.yaml": COMPOSE})
+    main = data("")
+    sh.write({"shop/compose.yaml": COMPOSE + "  test: {image: rabbitmq:4.2}"})
+    assert data("mq") == main != (test := data("test"))
+    assert f"kept {main}" in sh(f"down -v {file} test")
+    assert (main.exists(), test.exists()) == (True, False)
 
 
 @pytest.mark.parametrize("command", ["restart", "logs", "ps", "down -v"])
