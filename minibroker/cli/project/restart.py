@@ -90,7 +90,7 @@ def _check_environment(
 def _check_scripts(stored: StoredCommand, settings: Settings) -> None:
     """Reject the scripts to which the user has not consented in their current form."""
     hashes = settings.fingerprint.scripts()
-    changed = [name for name, each in hashes.items() if each is None or each not in stored.scripts]
+    changed = [name for name, each in hashes if each is None or each not in stored.scripts]
     if changed:
         raise ValueError(
             f"{' and '.join(changed)} may have changed since the last start, and would run on "

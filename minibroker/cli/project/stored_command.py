@@ -62,7 +62,7 @@ class StoredCommand:
             has_env_files=bool(given["env_file"]),
             service=container.service,
             hashes=settings.fingerprint.hashes,
-            scripts=[*settings.fingerprint.scripts().values()],
+            scripts=[each for _, each in settings.fingerprint.scripts()],
         )
 
     @contextmanager

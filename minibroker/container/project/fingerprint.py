@@ -81,12 +81,12 @@ class Fingerprint:
             changes += _differing(earlier["origins"], now["origins"]) or ["the environment"]
         return [*dict.fromkeys(changes + _differing(earlier["files"], now["files"]))]
 
-    def scripts(self) -> dict[str, str | None]:
-        """Return a hash of each script by its name, or `None` if its files exceed the limit.
+    def scripts(self) -> list[tuple[str, str | None]]:
+        """Return the name and hash of each script. The hash is `None` beyond the size limit.
 
         A script can run any file in its container, so the hash includes all of them.
         """
-        return {each.name: self._hash_script(each) for each in self._container.scripts}
+        return [(each.name, self._hash_script(each)) for each in self._container.scripts]
 
     def _hash_script(self, script: Script) -> str | None:
         owner = script if script.role == "client" else self._container

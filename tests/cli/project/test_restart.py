@@ -116,6 +116,15 @@ def test_a_changed_script_requires_new_consent(sh, restarts, monkeypatch, change
     assert restarts[-1] == ["--init", "own.sh", "--compose-scripts"]
 
 
+def test_each_of_several_scripts_with_one_name_requires_consent(sh, restarts):
+    hooks = "services: {mq: {post_start: [command: %s, command: ls]}}"
+    sh.write({"shop/compose.override.yaml": hooks % "pwd"})
+    sh("up --compose-scripts")
+    sh("restart")
+    sh.write({"shop/compose.override.yaml": hooks % "date"})
+    sh("restart", status=2)
+
+
 def test_scripts_whose_files_cannot_all_be_compared_always_require_consent(
     sh, restarts, monkeypatch
 ):
