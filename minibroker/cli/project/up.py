@@ -14,6 +14,7 @@ from ...container.project.broker import ProjectBroker
 from ...container.project.lookup import locate
 from ...container.project.summary import describe_owner, print_notices, print_summary
 from ...container.server_process import StartupError
+from ...node.config import ServeConfig
 from ...node.process import CANNOT_START
 from .. import serve, setup_options
 from .settings import resolve
@@ -118,11 +119,20 @@ def _serve(project: Project, given: Mapping[str, Any]) -> int:
         return broker.run()
     except StartupError as error:
         serve.print_failure(error)
-        fixed = {each.port for each in settings.config.listeners if not each.is_replaceable}
-        owners = [*filter(None, map(describe_owner, sorted(fixed)))]
-        advice = "to run both, pass another --port, and change this project's URLs to match"
-        print_notices(owners and [*owners, advice])
+        print_notices([*settings.notices, *_port_conflicts(settings.config)])
         return CANNOT_START
+
+
+def _port_conflicts(config: ServeConfig) -> list[str]:
+    """Name the projects that have a port without which the broker cannot start."""
+    required = {
+        each.port
+        for each in config.listeners
+        if not each.is_replaceable and not (each.protocol.is_http and each.origin == "default")
+    }
+    owners = [*filter(None, map(describe_owner, sorted(required)))]
+    advice = "to run both, pass another --port, and change this project's URLs to match"
+    return [*owners, advice] if owners else []
 
 
 def _unapplied_changes(project: Project, given: Mapping[str, Any]) -> list[str]:

@@ -46,9 +46,9 @@ class Location:
         return self.started or self.enclosing
 
     def to_start(self) -> Project:
-        """Return the project for `up`: `own`, unless a nearer one's broker is running."""
-        started = self.started
-        return started if started and self.is_nearer and started.is_running() else self.own
+        """Return the project for `up`: `own`, unless it is new and a nearer one is running."""
+        nearer = self.started if self.is_nearer and not self.own.vhost else None
+        return nearer if nearer and nearer.is_running() else self.own
 
 
 def locate(

@@ -213,6 +213,13 @@ def test_the_default_url_never_reaches_another_project_silently(
     assert not capfd.readouterr().err
 
 
+def test_a_directory_with_its_own_data_can_start_beside_a_broker_that_was_selected_there(sh):
+    own = sh.record("shop")
+    sh.running("shop/tests", started_in=own.directory)
+    sh.cd("shop")
+    assert locate().to_start().data == own.data
+
+
 def test_the_ports_of_a_broker_that_0_5_0_has_started_are_known(sh):
     project = sh.running("shop")
     project.run["lines"] = ["ready amqp://127.0.0.1:5672", "management http://127.0.0.1:15672"]

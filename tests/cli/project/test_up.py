@@ -203,7 +203,8 @@ def test_a_port_conflict_names_the_other_project(sh):
     sh.cd("other")
     sh(f"up -d --port {port}", status=2)
     assert "Address already in use" in sh.errors
-    assert f"the broker of {sh.project} is running" in sh.errors
+    assert sh.errors.count(f"the broker of {sh.project} is running") == 1
+    assert "found no Compose file" in sh.errors
 
 
 @pytest.mark.full
