@@ -99,7 +99,8 @@ class Fingerprint:
             files, is_complete = self._files_in(mount.source)
             if not is_complete:
                 return None
-            code += [it for it in files if not _is_settings_file(mount.target + it[0])]
+            mounted = [(mount.target + path, digest) for path, digest in files]
+            code += [each for each in mounted if not _is_settings_file(each[0])]
         variables = [
             each for each in owner.variables.items() if not each[0].startswith("RABBITMQ_")
         ]

@@ -125,6 +125,17 @@ def test_each_of_several_scripts_with_one_name_requires_consent(sh, restarts):
     sh("restart", status=2)
 
 
+def test_mounting_another_file_under_a_scripts_path_requires_consent(sh, restarts):
+    service = "services: {mq: {post_start: [command: sh /m.sh], volumes: [./a.sh:%s, ./b.sh:%s]}}"
+    sh.write({"shop/a.sh": "true", "shop/b.sh": "false"})
+    sh.write({"shop/compose.override.yaml": service % ("/m.sh", "/z.sh")})
+    sh("up --compose-scripts")
+    sh("restart")
+    sh.write({"shop/compose.override.yaml": service % ("/a.sh", "/m.sh")})
+    sh("restart", status=2)
+    assert "post_start of mq may have changed" in sh.errors
+
+
 def test_scripts_whose_files_cannot_all_be_compared_always_require_consent(
     sh, restarts, monkeypatch
 ):
