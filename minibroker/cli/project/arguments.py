@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ...admin.projects import Project
+from ...common.userfiles import absolute_path
 from ...container.project.lookup import Location, locate
 from ...errors import LogLocked
 
@@ -33,6 +34,7 @@ def add_command(parser: argparse.ArgumentParser, run: Run, file_flag: str | None
     parser.add_argument(
         "--env-file",
         action="append",
+        type=absolute_path,
         metavar="FILE",
         help="the environment file that was given to `minibroker up`",
     )

@@ -84,10 +84,10 @@ def _delete(project: Project, variant: str | None) -> None:
 
 def _show_other_projects() -> None:
     """Name the projects that the user may have meant."""
-    running = [each for each in all_projects() if each.is_running()]
-    here = str(Path.cwd().resolve())
+    projects, here = all_projects(), str(Path.cwd().resolve())
+    running = [each for each in projects if each.is_running()]
     for each in running:
         print(f"the broker of {each} is running; `{down_command(each)}` stops it")
-    for each in all_projects():
+    for each in projects:
         if each.started_in == here != each.directory and each.own_data and each not in running:
             print(f"{each} was started here; `{down_command(each)} -v` deletes its data")

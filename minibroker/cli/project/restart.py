@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from ...admin.projects import Project
-from ...common.userfiles import absolute_path
 from ...container.compose.discovery import project_files
 from ...container.project import control
 from ...container.project.lookup import locate
@@ -65,10 +64,8 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _named_files(given: Mapping[str, Any]) -> set[Path]:
-    env_files = [absolute_path(each) for each in given["env_file"] or ()]
-    return {
-        each.resolve() for each in (*env_files, *project_files(given["compose"] or (), os.environ))
-    }
+    files = [*project_files(given["compose"] or (), os.environ), *(given["env_file"] or ())]
+    return {each.resolve() for each in files}
 
 
 def _check_environment(

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from ...admin.projects import Project, all_projects, folder_name
-from ...common.userfiles import absolute_path
 from ...container.compose import NoService, main_service
 from ...container.compose.discovery import likely_files, project_files, variant_of
 from ...container.compose.text_files import shown
@@ -18,7 +17,6 @@ from ...container.description import Container
 from ...container.project.fingerprint import Fingerprint
 from ...container.project.lookup import down_command
 from ...container.setup.serving import own_settings
-from ...node.config import ServeConfig
 from ...node.option_error import OptionError
 from .. import setup_options
 
@@ -31,8 +29,6 @@ class Settings:
 
     options: dict[str, Any]
     """The command-line values with which the broker starts."""
-    config: ServeConfig
-    """The same options with the environment applied, but without RabbitMQ's configuration."""
     container: Container
     fingerprint: Fingerprint
     notices: list[str]
@@ -44,7 +40,7 @@ def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) 
 
     This changes `project` without saving it. Raises `OptionError` or `OSError`.
     """
-    env_files = [absolute_path(each) for each in given["env_file"] or ()]
+    env_files = given["env_file"] or ()
     files = project_files(given["compose"] or [""], os.environ, env_files)
     project.started_in, project.variant = str(Path.cwd().resolve()), variant_of(files)
     if service := given["rabbitmq_service"]:
@@ -76,8 +72,7 @@ def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) 
         notices += [] if given["compose"] else _earlier_data(project, options["data"])
     else:
         project.disown(own.data)
-    config = own_settings(options)
-    return Settings(options, config, container, Fingerprint(options, config, container), notices)
+    return Settings(options, container, Fingerprint(options, own, container), notices)
 
 
 def _apply_files(

@@ -9,6 +9,7 @@ from dataclasses import asdict
 from typing import Any
 
 from ...admin.projects import Project
+from ...common.userfiles import absolute_path
 from ...container.project import control
 from ...container.project.broker import ProjectBroker
 from ...container.project.lookup import locate
@@ -67,6 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common.add_argument(
         "--env-file",
         action="append",
+        type=absolute_path,
         metavar="FILE",
         help="take the Compose file's variables from this file instead of .env; repeatable",
     )
@@ -119,7 +121,7 @@ def _serve(project: Project, given: Mapping[str, Any]) -> int:
         return broker.run()
     except StartupError as error:
         serve.print_failure(error)
-        print_notices([*settings.notices, *_port_conflicts(settings.config)])
+        print_notices([*settings.notices, *_port_conflicts(broker.own_config)])
         return CANNOT_START
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from ...admin.projects import data_home, folder_name
 from ...common.safe_text import printable
 from ...common.text_values import split_commas
-from ...common.userfiles import absolute_path, parse_toml, read_text
+from ...common.userfiles import parse_toml, read_text
 from ...model.profile import is_floating, profile_option_for
 from ...node.option_error import OptionError
 from ...node.option_table import OPTIONS
@@ -42,8 +42,7 @@ class Translation:
 
 def translate_project(given: Mapping[str, Any], environment: Mapping[str, str]) -> Translation:
     """Translate the files of `--compose`. Raises `OptionError` or `OSError`."""
-    env_files = [absolute_path(each) for each in given.get("env_file") or ()]
-    project = Project(given["compose"], environment, env_files)
+    project = Project(given["compose"], environment, given.get("env_file") or ())
     services = Services(project)
     broker = services.broker(given.get("service") or given.get("rabbitmq_service"))
     if not (given.get("service") or broker.has_rabbitmq()):

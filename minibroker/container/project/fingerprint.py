@@ -35,7 +35,7 @@ class Fingerprint:
 
     Args:
         options: The command-line values, with those that the Compose file adds.
-        config: The settings that `own_settings` returns for them.
+        config: The user's own settings, which may name further files.
         container: The Compose file's service.
     """
 

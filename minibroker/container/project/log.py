@@ -17,8 +17,6 @@ MAX_SIZE = 10 << 20
 READ_SIZE = 64 << 10
 FOLLOW_INTERVAL = 0.1
 """Seconds between two reads of a log that is being followed."""
-FLUSH_TIMEOUT = 5.0
-"""Seconds to wait for the pipe to be copied, in case the disk hangs."""
 _FLUSH = b"\0"
 
 
@@ -57,7 +55,7 @@ class LimitedLog:
         """Return when the output so far is in the file."""
         self._flushed.clear()
         os.write(2, _FLUSH)
-        self._flushed.wait(FLUSH_TIMEOUT)
+        self._flushed.wait()
 
     def _copy(self, reader: int) -> None:
         while data := os.read(reader, READ_SIZE):

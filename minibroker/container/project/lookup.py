@@ -52,7 +52,7 @@ class Location:
 
 
 def locate(
-    names: Sequence[str] | None = None, env_files: Sequence[str] = (), directory: str | None = None
+    names: Sequence[str] | None = None, env_files: Sequence[Path] = (), directory: str | None = None
 ) -> Location:
     """Return the project of the working directory, or the one that the arguments select.
 
@@ -67,17 +67,16 @@ def locate(
         ValueError: The brokers of several projects were started in the same directory.
         OSError: The working directory cannot be read.
     """
-    env_paths = [absolute_path(each) for each in env_files]
     is_named, files = any(names or ()), []
     if is_named or not directory:
         try:
-            files = project_files(names or [""], os.environ, env_paths)
+            files = project_files(names or [""], os.environ, env_files)
         except OptionError:
             files = project_files([each for each in names or () if each], os.environ)
             files = files or default_files(Path.cwd())
     if not (is_named or directory):
-        return _search(Path.cwd().resolve(), files, env_paths)
-    own = _load(absolute_path(directory) if directory else files[0].parent, env_paths)
+        return _search(Path.cwd().resolve(), files, env_files)
+    own = _load(absolute_path(directory) if directory else files[0].parent, env_files)
     return Location(files, own, own if own.vhost else None)
 
 

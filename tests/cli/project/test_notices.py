@@ -138,8 +138,8 @@ def test_the_arguments_of_compose_select_the_settings(sh, started, options, expe
 def test_the_web_ui_is_named_after_the_project(sh, directory, files, expected):
     sh.write(files)
     sh.cd(directory)
-    assert settings_of().config.settings.title == expected
-    assert settings_of("--title mine").config.settings.title == "mine"
+    assert settings_of().options["title"] == expected
+    assert settings_of("--title mine").options["title"] == "mine"
 
 
 def test_the_help_starts_with_six_options_and_groups_the_others(capsys):
