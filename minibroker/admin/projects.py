@@ -42,8 +42,8 @@ class Project:
     directory: str
     name: str = ""
     """`COMPOSE_PROJECT_NAME` at the first start, which separates the projects of one directory."""
-    env_file_name: str | None = None
-    """The name if an environment file has it, or else empty. Version 0.5.0 did not read it."""
+    name_in_env_file: str | None = None
+    """The project's name if an environment file sets it, or else empty. 0.5.0 left it `None`."""
     own_data: dict[str, str] = field(default_factory=dict)
     """The data directories that `up` has chosen, which are the only ones that `down -v` deletes.
 
@@ -93,7 +93,7 @@ class Project:
     @property
     def compose_name(self) -> str:
         """`COMPOSE_PROJECT_NAME` from any source, or an empty string."""
-        return self.name or self.env_file_name or ""
+        return self.name or self.name_in_env_file or ""
 
     @property
     def title(self) -> str:
@@ -110,13 +110,16 @@ class Project:
         has_options = self.command.get("words") and not self.command["omitted"]
         return "`minibroker up`" + " (`minibroker restart` repeats its options)" * bool(has_options)
 
-    def locked(self, name: str = "lock") -> LogLocked | None:
-        """Return the error with the process that holds a lock. `up` does from start to stop."""
-        from ..storage.segments.lock import DirectoryLock  # noqa: PLC0415 -- slow to import
+    def locked(self, name: str | None = None) -> LogLocked | None:
+        """Return the error that names the holder of a lock in `folder`, or `None` if it is free.
+
+        The default is the project's lock, which `up` holds from its start until it exits.
+        """
+        from ..storage.segments.lock import LOCK_FILE, DirectoryLock  # noqa: PLC0415 -- slow to import
 
         try:
             with suppress(OSError):
-                DirectoryLock(self.folder, name).release()
+                DirectoryLock(self.folder, name or LOCK_FILE).release()
         except LogLocked as locked:
             return locked
         return None

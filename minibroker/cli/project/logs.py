@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from ...container.project.control import is_active
+from ...container.project.control import is_running_or_restarting
 from ...container.project.log import LOG, LogReader
 from .arguments import add_command, location_of, started_project
 
@@ -45,5 +45,5 @@ def _run(options: argparse.Namespace) -> None:
     lines = reader.read().splitlines(keepends=True)
     first = 0 if options.tail is None else max(len(lines) - options.tail, 0)
     print("".join(lines[first:]), end="", flush=True)
-    for text in reader.follow(lambda: is_active(project)) if options.follow else ():
+    for text in reader.follow(lambda: is_running_or_restarting(project)) if options.follow else ():
         print(text, end="", flush=True)

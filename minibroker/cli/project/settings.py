@@ -117,7 +117,7 @@ def _may_precede(other: Project, project: Project) -> bool:
     """Return whether `other` was started from the same place, or seems to have been moved here."""
     old, new = Path(other.directory), Path(project.directory)
     if old == new:  # `.env` has got a name since the last start
-        return not other.compose_name and bool(project.env_file_name)
+        return not other.compose_name and bool(project.name_in_env_file)
     if other.name not in {project.name, ""}:
         return False
     is_moved = (old.name == new.name or old.parent == new.parent) and not old.exists()

@@ -45,7 +45,7 @@ def claim(project: Project) -> tuple[Project, DirectoryLock | None]:
     This waits while another process starts or stops the broker.
     """
     folder, notice_time = project.folder, monotonic() + NOTICE_AFTER
-    env_file_name = project.env_file_name
+    name_in_env_file = project.name_in_env_file
     while True:
         make_private(folder)
         try:
@@ -61,7 +61,7 @@ def claim(project: Project) -> tuple[Project, DirectoryLock | None]:
         else:
             (folder / STOP_REQUEST).unlink(missing_ok=True)
             project = project.reloaded()
-            project.run, project.env_file_name = {}, env_file_name
+            project.run, project.name_in_env_file = {}, name_in_env_file
             project.save()  # without a run that was killed, and even if this start fails
             return project, lock
 
@@ -125,7 +125,7 @@ def stopped_for_restart(project: Project) -> Iterator[None]:
         yield
 
 
-def is_active(project: Project) -> bool:
+def is_running_or_restarting(project: Project) -> bool:
     """Return whether a project's broker is starting, running, stopping or being restarted."""
     return bool(project.locked() or project.locked(RESTART_LOCK))
 

@@ -61,7 +61,7 @@ class Fingerprint:
                 [
                     (x.command, sorted(x.variables.items()))
                     for x in container.scripts
-                    if _is_kept(x)
+                    if _is_stored(x)
                 ],
             ),
             "origins": self._hash_each(container.origins),
@@ -107,8 +107,8 @@ class Fingerprint:
         return _hash(script.command, script.directory, sorted(variables), code)
 
 
-def _is_kept(script: Script) -> bool:
-    """Return whether a script is known without the command line, which `--init COMMAND` is not."""
+def _is_stored(script: Script) -> bool:
+    """Return whether the record can repeat a script. It does not store an `--init COMMAND`."""
     return not isinstance(script.command, str) or script.role != "init" or bool(_file_of(script))
 
 

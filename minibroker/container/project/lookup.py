@@ -94,7 +94,7 @@ def _search(here: Path, files: list[Path], env_files: Sequence[Path]) -> Locatio
         found = own if directory == home else _load(directory, env_files)
         if not found.run and not env_files:
             running = [each for each in _started_in(directory, others, home) if each.run]
-            found = _only(running) or found
+            found = _single_project(running) or found
         if found.vhost and (found.run or home in {None, directory}):
             is_own = home is None and found.directory == str(directory)
             return Location(files, found if is_own else own, found, directory != home)
@@ -141,7 +141,7 @@ def _started_in(directory: Path, projects: list[Project], home: Path | None) -> 
     ]
 
 
-def _only(running: list[Project]) -> Project | None:
+def _single_project(running: list[Project]) -> Project | None:
     if len(running) > 1:
         commands = " or ".join(sorted(f"`{down_command(each)}`" for each in running))
         raise ValueError(
@@ -155,7 +155,7 @@ def _has_shell_name(project: Project) -> bool:
     """Return whether a project's name agrees with the shell. Without one there, a file decides."""
     if NAME in os.environ:
         return project.compose_name == os.environ[NAME]
-    return project.name in {"", project.env_file_name}
+    return project.name in {"", project.name_in_env_file}
 
 
 def _load(directory: Path, env_files: Sequence[Path] = (), here: Path | None = None) -> Project:
@@ -174,8 +174,8 @@ def _load(directory: Path, env_files: Sequence[Path] = (), here: Path | None = N
     project = Project.load(directory, name)
     if name and name == from_file and _is_same_project(unnamed, project):
         project = unnamed
-    if project.name or project.env_file_name is None:
-        project.env_file_name = name if name == from_file else ""
+    if project.name or project.name_in_env_file is None:
+        project.name_in_env_file = name if name == from_file else ""
     return project
 
 
@@ -185,7 +185,7 @@ def _is_same_project(unnamed: Project, named: Project) -> bool:
     Version 0.5.0 ignored that name, and the directory's own name is Compose's default.
     """
     is_default = named.name == Path(named.directory).name.lower()
-    if unnamed.env_file_name not in {None, named.name} and not is_default:
+    if unnamed.name_in_env_file not in {None, named.name} and not is_default:
         return False
     if not (unnamed.vhost or unnamed.own_data):
         return False

@@ -152,7 +152,7 @@ def test_the_directorys_own_name_in_the_env_file_changes_nothing(sh, started):
 
 
 def test_each_project_has_a_down_command_that_selects_it(sh, monkeypatch):
-    projects = [sh.record("shop", name=each, env_file_name="") for each in ("", "shop", "c i")]
+    projects = [sh.record("shop", name=each, name_in_env_file="") for each in ("", "shop", "c i")]
     sh.write({"shop/.env": f"{NAME}=shop"})
     sh.cd("elsewhere")
     for each in projects:
@@ -164,13 +164,13 @@ def test_each_project_has_a_down_command_that_selects_it(sh, monkeypatch):
 
 
 def test_an_invalid_env_file_does_not_hide_the_project_that_it_has_named(sh):
-    sh.record("shop", name="ci", env_file_name="")
-    project = sh.record("shop", name="shop", env_file_name="shop")
+    sh.record("shop", name="ci", name_in_env_file="")
+    project = sh.record("shop", name="shop", name_in_env_file="shop")
     sh.write({"shop/compose.yaml": COMPOSE, "shop/.env": f"{NAME}=shop\nA=${{"})
     assert f"deleted {project.data}" in sh("down -v")
 
 
-@pytest.mark.parametrize("fields", [{}, {"name": "x", "env_file_name": "x"}])
+@pytest.mark.parametrize("fields", [{}, {"name": "x", "name_in_env_file": "x"}])
 def test_a_broker_that_was_selected_with_an_option_belongs_to_where_it_was_started(sh, fields):
     project = sh.running("shop/docker", started_in=str(sh.project), **fields)
     sh.cd("shop/src")
