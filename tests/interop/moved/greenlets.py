@@ -17,7 +17,7 @@ else:
     monkey.patch_all()
     spawn = gevent.spawn
 
-import time  # noqa: E402 -- as programs of greenlets do
+import threading  # noqa: E402 -- as programs of greenlets do
 
 from minibroker_client import Connection, Producer, Queue  # noqa: E402 -- as above
 
@@ -25,7 +25,7 @@ GREENLETS, MESSAGES = 10, 20
 queue = Queue(f"greenlets-{library}", durable=False)
 expected = [[greenlet, number] for greenlet in range(GREENLETS) for number in range(MESSAGES)]
 received: list[list[int]] = []
-ticks: list[float] = []
+draining = threading.Event()
 
 
 def on_message(body, message):
@@ -45,24 +45,20 @@ def declare():
 
 
 def drain():
+    draining.set()
     while len(received) < len(expected):
         connection.drain_events(timeout=30)
-
-
-def tick():
-    while len(received) < len(expected):
-        ticks.append(time.monotonic())
-        time.sleep(0.001)
 
 
 with Connection(url) as connection:
     queue(connection).declare()
     with connection.Consumer([queue], connection.channel(), callbacks=[on_message]):
-        greenlets = [spawn(drain), spawn(tick)]
+        greenlets = [spawn(drain)]
+        # The queue is still empty, so `drain` times out unless its wait yields to this greenlet.
+        draining.wait()
         greenlets += [spawn(publish, greenlet) for greenlet in range(GREENLETS)]
         greenlets += [spawn(declare) for _ in range(GREENLETS)]
         for greenlet in greenlets:
             (greenlet.wait if library == "eventlet" else greenlet.get)()
     queue(connection).delete()
 assert sorted(received) == expected, received
-assert len(ticks) > 1, "the connection blocked other greenlets"
