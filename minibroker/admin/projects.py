@@ -107,8 +107,9 @@ class Project:
 
     def start_commands(self) -> str:
         """Name the commands that start the broker. Only `restart` repeats its options."""
-        has_options = self.command.get("words") and not self.command["omitted"]
-        return "`minibroker up`" + " (`minibroker restart` repeats its options)" * bool(has_options)
+        if self.command.get("words") and not self.command["omitted"]:
+            return "`minibroker up` and the same options as before, or with `minibroker restart`"
+        return "`minibroker up`"
 
     def locked(self, name: str | None = None) -> LogLocked | None:
         """Return the error that names the holder of a lock in `folder`, or `None` if it is free.

@@ -81,10 +81,11 @@ LATER_OPTIONS = {
 """The options that would have made a released abbreviation ambiguous, as one set for each release,
 oldest first. Such an abbreviation continues to mean the older option.
 """
+_PROJECT_NAME_OPTIONS = "-p", "--project-name"
 _AFTER_COMMAND = "write it after the command, as in `minibroker up {} FILE`"
 COMPOSE_ADVICE = {
     **{each: _AFTER_COMMAND.format(each) for each in ("-f", "--file", "--env-file")},
-    **dict.fromkeys(("-p", "--project-name"), "set COMPOSE_PROJECT_NAME instead"),
+    **dict.fromkeys(_PROJECT_NAME_OPTIONS, "set COMPOSE_PROJECT_NAME instead"),
     "stop": "`minibroker down` stops the broker and keeps its data",
     "start": "`minibroker restart` starts the broker with its last options",
 }
@@ -123,9 +124,10 @@ class Parser(argparse.ArgumentParser):
         """
         self.load_arguments()
         options, unknown = super().parse_known_args(args, namespace)
-        for name in unknown:
+        for name in (each.partition("=")[0] for each in unknown):
+            if name in _PROJECT_NAME_OPTIONS and self.prog.split()[-1] in PROJECT_COMMANDS:
+                self.error(f"unknown option {name}; {COMPOSE_ADVICE[name]}")
             if name.startswith("--"):
-                name = name.partition("=")[0]  # noqa: PLW2901 -- strips the value
                 shown = (each for each in self._actions if each.help != argparse.SUPPRESS)
                 known = [it for each in shown for it in each.option_strings if it[1] == "-"]
                 self.error(f"unknown option {name}{did_you_mean(name, known)}")

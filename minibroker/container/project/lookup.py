@@ -224,7 +224,7 @@ def select_broker(default_port: int) -> tuple[Project | None, str | None]:
                 f"the broker of {own} is not running, and the default URL belongs to {other}; "
                 f"start this one with {own.start_commands()}, or select a broker with --url"
             )
-    return None, f"no broker was started for this directory, so this is the broker of {other}"
+    return None, f"this project has no broker of its own, so this is the broker of {other}"
 
 
 def project_on_port(port: int) -> Project | None:

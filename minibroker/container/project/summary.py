@@ -34,5 +34,6 @@ def _describe_move(option: str, configured: int, actual: int) -> str:
     cause = describe_owner(configured) or f"another program had port {configured} at the start"
     return (
         f"warning: this broker has {listener} on port {actual}, so a client of port {configured} "
-        f"does not reach it. Choose a fixed port with --{option}, or free {configured}: {cause}"
+        f"does not reach it. Choose a fixed port with --{option}, or free {configured} and run "
+        f"`minibroker restart`: {cause}"
     )

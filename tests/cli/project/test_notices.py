@@ -98,7 +98,7 @@ def test_a_moved_port_is_reported_last_with_the_project_that_has_it(sh):
             actual = re.search(r"ready .*:(\d+)", sh("up -d --no-management"))[1]
             last = sh.errors.splitlines()[-1]
             assert last.startswith(f"minibroker up: warning: this broker has AMQP on port {actual}")
-            assert f"the broker of {other} is running on port {port}" in last
+            assert f"`minibroker restart`: the broker of {other} is running on port {port}" in last
     sh("restart")
     assert f":{port}\n" in sh.output
     notices = re.findall("minibroker up: (.*)", sh.errors)
@@ -154,7 +154,14 @@ def test_the_help_starts_with_six_options_and_groups_the_others(capsys):
 
 @pytest.mark.parametrize(
     ("line", "advice"),
-    [("-f a.yaml up", "up -f FILE"), ("-p a up", "COMPOSE_PROJECT_NAME"), ("stop", "down")],
+    [
+        ("-f a.yaml up", "up -f FILE"),
+        ("-p a up", "COMPOSE_PROJECT_NAME"),
+        ("up -d -p a", "COMPOSE_PROJECT_NAME"),
+        ("down --project-name=a", "COMPOSE_PROJECT_NAME"),
+        ("stop", "down"),
+        ("serve -p 5673", "unrecognized arguments: -p"),
+    ],
 )
 def test_an_argument_that_only_compose_has_gets_advice(capsys, line, advice):
     with pytest.raises(SystemExit):

@@ -178,6 +178,18 @@ def test_a_variable_of_the_first_shell_is_not_dropped_silently(
     assert (f"with {name} in the environment" in sh.errors) is is_required
 
 
+@pytest.mark.parametrize(
+    ("options", "is_offered"),
+    [("", False), ("--no-compose-scripts", True), ("--anonymous-password x", False)],
+)
+def test_a_stopped_broker_recommends_restart_if_that_repeats_its_options(
+    sh, restarts, options, is_offered
+):
+    sh.cd("blog")
+    sh(f"up {options}")
+    assert ("or with `minibroker restart`" in locate().active.start_commands()) is is_offered
+
+
 def test_a_restart_does_not_start_another_project(sh, restarts):
     sh.cd("blog/app")
     sh("up")
