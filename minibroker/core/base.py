@@ -131,6 +131,11 @@ class BrokerBase:
     def _prepare(self) -> None:
         """Hook for the test kit to extend `_model` before the first virtual host is created."""
 
+    @property
+    def _stands_in_for_rabbitmq(self) -> bool:
+        """Whether this is a test broker, which must fail where RabbitMQ would."""
+        return self._model.stands_in_for_rabbitmq
+
     # -- Flow control
 
     @property

@@ -10,6 +10,7 @@ from typing import Any
 from minibroker.common.advice import warn_user
 from minibroker.common.directory_options import DIRECTORY_OPTIONS
 
+from ..transport.released import traits_of
 from .options import (
     BUILT_IN,
     COMMON_OPTIONS,
@@ -143,7 +144,7 @@ def _tls_warnings(place: Parameters) -> Iterator[str]:
 def _superseded(options: Mapping[str, Any], place: Parameters) -> Iterator[tuple[str, str]]:
     """Yield the names of the options that would have no effect, each with the reason."""
     family, has_envelope = family_of(place.transport), options.get("envelope")
-    if place.broker is not None and getattr(place.broker, "directory", None) is not None:
+    if traits_of(place.broker).is_on_disk:
         yield from ((name, "pass it to the Broker instead") for name in DIRECTORY_OPTIONS)
     # With the envelope, `visibility_timeout` also configures new SQS queues for Kombu's consumers.
     if "lease" in options and family in LEASE_ALIASES and not (family == "sqs" and has_envelope):

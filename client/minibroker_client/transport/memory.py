@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from types import MethodType
 from typing import cast
 
 from minibroker import Broker
@@ -64,7 +65,8 @@ class NamedConnection(MemoryConnection):
             for name in {each.queue.name for each in consumers} if queue is None else {queue}:
                 if count := _discarded.pop((self._name, host.name, name), 0):
                     self._discarded[name] = count
-                if name in self._discarded and not getattr(host.queues.get(name), "enqueued", 0):
+                current = host.queues.get(name)
+                if name in self._discarded and (current is None or not current.enqueued):
                     error.add_note(
                         f"memory://{self._name} discarded {self._discarded[name]} message(s) in "
                         f"queue {name!r} when its last connection closed. Keep one connection "
@@ -96,23 +98,28 @@ class LocalTransport:
             NotAllowed: The virtual host does not exist, or the user has no access to it.
             ConnectionForced: The broker is closed.
         """
-        broker, release = self._acquire(address)
+        given, release = self._acquire(address)
         try:
-            inner = broker.connect(address.virtual_host, address.userid or "guest")
+            inner = given.connect(address.virtual_host, address.userid or "guest")
         except AMQPError as error:
             if release is not None:
                 release()
             raise to_client_error(error, "connection.open") from error
-        on_disk = getattr(broker, "directory", None) is not None
-        if release is not None and not on_disk:
-            return NamedConnection(cast("LocalConnection", inner), address, release)
-        # A test broker, which has `plugins`, must fail where RabbitMQ would.
-        if on_disk and address.options.get("runs_jobs") and not hasattr(broker, "plugins"):
-            cast("LocalConnection", inner).waives_default_timeout = True
-        write_out = getattr(broker, "write_out", None) if on_disk else None
-        if write_out is not None and getattr(write_out, "__func__", None) is _WRITE_OUT:
-            write_out = write_out.__self__._durability.committer.write_out  # one call less
-        return MemoryConnection(cast("LocalConnection", inner), address, release, write_out)
+        return _wrap(cast("LocalConnection", inner), address, release)
+
+
+def _wrap(inner: LocalConnection, address: Address, release: Release | None) -> MemoryConnection:
+    broker = cast("Broker", inner._broker_ref)  # the application may have passed a wrapper
+    if broker.directory is None:
+        if release is None:
+            return MemoryConnection(inner, address, None)
+        return NamedConnection(inner, address, release)
+    if address.options.get("runs_jobs") and not broker._stands_in_for_rabbitmq:
+        inner.waives_default_timeout = True
+    write_out = broker.write_out
+    if broker._durability is not None and write_out == MethodType(_WRITE_OUT, broker):
+        write_out = broker._durability.committer.write_out  # not overridden, so save a call
+    return MemoryConnection(inner, address, release, write_out)
 
 
 def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:

@@ -9,11 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partialmethod
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from minibroker.wire.amqp import spec
 
-from .base import Address, Connection, Delivery, Listener, Transport, TransportChannel, answer_to
+from .base import (
+    Address,
+    Connection,
+    Delivery,
+    EmbeddedBroker,
+    Listener,
+    Transport,
+    TransportChannel,
+    answer_to,
+)
 from .property_records import to_field_table
 from .renamed import CHANNEL_NAMES, Proxy, with_both_names, with_old_names
 
@@ -41,6 +50,21 @@ _METHODS: dict[type, tuple[str, str, str]] = {
     spec.TxSelect: ("tx_select", "", ""),
 }  # fmt: skip
 """For each method record: the old method name, its positional fields and its keyword fields."""
+
+
+class BrokerTraits(NamedTuple):
+    """The facts that an in-process broker declares, for use before there is a connection."""
+
+    is_on_disk: bool
+    stands_in_for_rabbitmq: bool
+
+
+def traits_of(broker: EmbeddedBroker | None) -> BrokerTraits:
+    """Return a broker's traits. The released `EmbeddedBroker` may have nothing but `connect`."""
+    return BrokerTraits(
+        is_on_disk=getattr(broker, "directory", None) is not None,
+        stands_in_for_rabbitmq=getattr(broker, "_stands_in_for_rabbitmq", False),
+    )
 
 
 class ReleasedTransport(Proxy[Transport]):

@@ -1,6 +1,8 @@
 """A completed call on `file://` survives the process, however the process ends."""
 
 import shutil
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -70,3 +72,11 @@ def test_a_subclass_can_override_write_out(tmp_path):
     with Counting(data=tmp_path / "shop") as broker, Connection(broker) as connection:
         connection.SimpleQueue("jobs").put(1)
         assert broker.writes
+
+
+def test_messages_are_written_if_the_broker_is_wrapped(tmp_path, monkeypatch):
+    with Broker(data=tmp_path / "shop") as broker:
+        monkeypatch.setattr(broker, "write_out", write_out := Mock(wraps=broker.write_out))
+        with Connection(SimpleNamespace(connect=broker.connect)) as connection:
+            connection.SimpleQueue("jobs").put(1)
+        assert write_out.called

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...settings.parameters import Parameters
+from ...transport.released import traits_of
 from .rabbitmq import Dialect
 
 OLDER_MAX_TIMER_DELAY = 49 * 86_400_000
@@ -21,12 +22,10 @@ class DirectoryDialect(Dialect):
 
 
 def is_data_directory(urls: Iterable[Parameters]) -> bool:
-    """Return whether every URL leads to an application's data directory, and not to a server.
+    """Return whether every URL leads to an application's data directory, and not to a server."""
+    return all(url.transport == "file" or _is_application_directory(url) for url in urls)
 
-    A test broker does not count, because it stands in for RabbitMQ with certain `plugins`.
-    """
-    return all(
-        url.transport == "file"
-        or (getattr(url.broker, "directory", None) and not hasattr(url.broker, "plugins"))
-        for url in urls
-    )
+
+def _is_application_directory(url: Parameters) -> bool:
+    broker = traits_of(url.broker)
+    return broker.is_on_disk and not broker.stands_in_for_rabbitmq
