@@ -273,6 +273,12 @@ class Connection:
         await self._connect(self._attempt, TEMPORARY_ERRORS, ONE_ROUND.over(self._settings.retry))
         return self
 
+    async def _open_another(self) -> Connection:
+        """Make one attempt to open a second connection to the same URL."""
+        second = Connection([self._urls[0]], self.options, False, None)
+        await second._attempt(None)
+        return second
+
     async def _connect(
         self,
         attempt: Callable[[float | None], Awaitable[None]],
@@ -483,9 +489,12 @@ class PendingConnection(Pending[Connection]):
     def __init__(
         self, make: Callable[[], Connection], urls: list[Parameters], settings: Settings
     ) -> None:
-        super().__init__(self._connect)
+        super().__init__(self.connect)
         self._make = make
-        self._urls, self.settings = urls, settings
+        self.urls, self.settings = urls, settings
 
-    async def _connect(self) -> Connection:
-        return await self._make()._open()
+    async def connect(self, first_url: int = 0) -> Connection:
+        """Open a new connection, trying the URLs in turn from the one at the index `first_url`."""
+        connection = self._make()
+        connection._urls.rotate(-first_url)
+        return await connection._open()

@@ -11,16 +11,20 @@ from ..aio.async_channel import ERRORS, Channel
 from ..aio.async_connection import Connection
 from ..aio.batches import BatchPublisher, TrackedMessage
 from ..exceptions import AccessRefused
+from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..transport.base import Declared
 
 MAX_POOLED_CHANNELS = 32
 
 
 class ChannelPool:
-    """The reusable channels of one connection."""
+    """An open connection and its reusable channels. The connection is never recovered."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
+        self.shell = connection._shell
+        self.urls = connection._urls
+        """The URLs in failover order, starting with the connected one."""
         self._idle: list[Channel] = []
         self._limit = asyncio.Semaphore(MAX_POOLED_CHANNELS)
 
@@ -51,7 +55,7 @@ class ChannelPool:
 
         Where a Kombu program's queue would look missing, that requires `mandatory=True`.
         """
-        options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
+        options.setdefault("mandatory", not self.shell.has_implicit_queues)
         async with self.channel() as channel:
             await channel.default_exchange.publish(body, queue, **options)
 
@@ -64,13 +68,34 @@ class ChannelPool:
         mandatory: bool = True,
     ) -> None:
         """Publish the unconfirmed messages in order, with additional headers, as `send` does."""
-        mandatory = mandatory and not self.connection._shell.has_implicit_queues
+        mandatory = mandatory and not self.shell.has_implicit_queues
         async with self.channel() as channel:
             raw = channel._transport
             try:
                 await BatchPublisher(
-                    channel._shell, raw, exchange, routing_key, mandatory, headers
+                    self.shell, raw, exchange, routing_key, mandatory, headers
                 ).publish([each for each in messages if each.state != "confirmed"])
             except ERRORS as error:
                 channel._on_error(raw, error)
                 raise
+
+    async def drop_if_silent(self, seconds: float) -> None:
+        """Abort the connection if its server does not answer, long before heartbeats would."""
+        with suppress(*TRANSPORT_ERRORS):
+            try:
+                async with asyncio.timeout(seconds):
+                    channel = await self.connection.channel(confirm=False)
+            except TimeoutError:
+                if self.shell.blocked is None:
+                    self.shell.abort_as_silent(f"no reply within {seconds:g} seconds")
+            else:
+                await channel.close()
+
+    async def close(self) -> None:
+        """Close the connection. If this is cancelled, stop waiting for the broker."""
+        try:
+            with suppress(*TRANSPORT_ERRORS):
+                await self.connection.close()
+        except asyncio.CancelledError:
+            self.shell.abort()
+            raise

@@ -1,15 +1,13 @@
-"""Connects to the first of several URLs that answers, and drops a connection to a silent server."""
+"""Connects to the first of several URLs that answers."""
 
 from __future__ import annotations
 
 import asyncio
 from asyncio import FIRST_COMPLETED
-from contextlib import suppress
 from math import inf
 
 from ..aio.async_connection import Connection, PendingConnection
-from ..aio.shells.sockets import SocketShell
-from ..lifecycle.steps import TRANSPORT_ERRORS
+from .channel_pool import ChannelPool
 
 
 class Failover:
@@ -25,16 +23,16 @@ class Failover:
         self._round_start = 0.0
         self._first = 0
         """The index of the URL with which the current round has started."""
-        self._previous: Connection | None = None
+        self._previous: ChannelPool | None = None
         """The result of the previous round."""
 
-    async def connect(self, seconds: float | None) -> Connection:
+    async def connect(self, seconds: float | None) -> ChannelPool:
         """Try the URLs in order, and start at the next one when one has used its share of time.
 
         The earlier attempt continues, because its server may only be slow.
         """
-        if len(self._pending._urls) == 1:
-            return await self._pending
+        if len(self._pending.urls) == 1:
+            return ChannelPool(await self._pending)
         total = inf if seconds is None else seconds
         if self._attempts and self._is_round_stale(total):
             await self.close()
@@ -51,7 +49,7 @@ class Failover:
         self._attempts = [chosen]  # for the next caller, if this one is cancelled now
         await _abandon([each for each in attempts if each is not chosen])
         self._attempts = []
-        self._previous = chosen.result()
+        self._previous = ChannelPool(chosen.result())
         return self._previous
 
     def _is_round_stale(self, total: float) -> bool:
@@ -62,7 +60,7 @@ class Failover:
 
     def _time_to_next_attempt(self, total: float) -> float | None:
         """Return the seconds until an attempt starts at the next URL, or `None` for never."""
-        urls, started = self._pending._urls, len(self._attempts)
+        urls, started = self._pending.urls, len(self._attempts)
         share, limit = total / len(urls), urls[0].connect_timeout or inf
         if started == len(urls) or limit <= share:  # one attempt also tries all URLs in turn
             return None
@@ -71,14 +69,13 @@ class Failover:
     def _first_url(self) -> int:
         """Return the index at which a new round starts: 0, or just after a silent server."""
         lost, self._previous = self._previous, None
-        if lost is None or not (isinstance(lost._shell, SocketShell) and lost._shell.went_silent):
+        if lost is None or not lost.shell.went_silent:
             return 0
-        return self._pending._urls.index(lost._urls[0]) + 1
+        return self._pending.urls.index(lost.urls[0]) + 1
 
     def _start_attempt(self) -> None:
-        connection = self._pending._make()
-        connection._urls.rotate(-self._first - len(self._attempts))
-        self._attempts.append(asyncio.create_task(connection._open()))
+        first_url = self._first + len(self._attempts)
+        self._attempts.append(asyncio.create_task(self._pending.connect(first_url)))
 
     async def close(self) -> None:
         """End the current round of attempts."""
@@ -88,7 +85,7 @@ class Failover:
 
 async def _abandon(attempts: list[asyncio.Task[Connection]]) -> None:
     for attempt in [each for each in attempts if not each.cancel() and _has_connected(each)]:
-        await close_connection(attempt.result())
+        await ChannelPool(attempt.result()).close()
 
 
 def _now() -> float:
@@ -97,29 +94,3 @@ def _now() -> float:
 
 def _has_connected(attempt: asyncio.Task[Connection]) -> bool:
     return attempt.done() and not attempt.cancelled() and attempt.exception() is None
-
-
-async def close_connection(connection: Connection) -> None:
-    """Close a connection. If this is cancelled, stop waiting for the broker."""
-    try:
-        with suppress(*TRANSPORT_ERRORS):
-            await connection.close()
-    except asyncio.CancelledError:
-        shell = connection._shell
-        if isinstance(shell, SocketShell) and shell.transport is not None:
-            shell.transport.abort()
-        raise
-
-
-async def drop_if_silent(connection: Connection, seconds: float) -> None:
-    """Abort a connection whose server does not answer a request, long before heartbeats would."""
-    with suppress(*TRANSPORT_ERRORS):
-        try:
-            async with asyncio.timeout(seconds):
-                channel = await connection.channel(confirm=False)
-        except TimeoutError:
-            shell = connection._shell
-            if isinstance(shell, SocketShell) and shell.blocked is None:
-                shell.abort_as_silent(f"no reply within {seconds:g} seconds")
-        else:
-            await channel.close()

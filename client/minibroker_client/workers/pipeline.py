@@ -110,7 +110,7 @@ def _is_full(session: Session) -> bool:
     """Return whether a session's data directory has reported that it is full."""
     if not session.connection.connected:
         return False
-    return (session.connection._shell.blocked or "").startswith("low on disk: ")
+    return (session.shell.blocked or "").startswith("low on disk: ")
 
 
 def _leads_to(step: Step, end: Step) -> bool:

@@ -12,9 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, TypeAlias
 
-from ..aio.async_connection import Connection
 from ..aio.connecting import prepare_connection
-from ..aio.shells.sockets import SocketShell
 from ..exceptions import LeaseLost
 from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ..lifecycle.steps import TRANSPORT_ERRORS
@@ -25,7 +23,7 @@ from ..transport.base import EmbeddedBroker
 from .channel_pool import ChannelPool
 from .common import logger
 from .dialects import dialect_for
-from .failover import Failover, close_connection, drop_if_silent
+from .failover import Failover
 from .stalls import StallWatch
 
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
@@ -35,12 +33,12 @@ MIN_PROBE_TIMEOUT = 1.0
 class Session:
     """One connection with its channel pool and dialect. A consumer has a second one to publish."""
 
-    def __init__(self, connection: Connection, last_outage: float = 0) -> None:
-        self.connection, self.pool = connection, ChannelPool(connection)
-        self.dialect = dialect_for(self.pool, connection._shell, connection._urls)
+    def __init__(self, pool: ChannelPool, last_outage: float = 0) -> None:
+        self.pool, self.connection, self.shell = pool, pool.connection, pool.shell
+        self.dialect = dialect_for(pool, pool.shell, pool.urls)
         self.last_outage = last_outage
         """The Unix time of the latest outage or connection reset, which is no job's fault."""
-        connection._on_lease_lost = _log_lost_lease
+        self.connection._on_lease_lost = _log_lost_lease
         self.opened = asyncio.get_running_loop().time()
         self._stalls: StallWatch | None = None
         """Set once the connection carries acks, which a blocked publish must not hold up."""
@@ -51,7 +49,7 @@ class Session:
     @property
     def blocked(self) -> str | None:
         """The reason why the broker is blocking this session's publishes, if it is."""
-        return (self._publisher or self.pool).connection._shell.blocked
+        return (self._publisher or self.pool).shell.blocked
 
     def on_consuming(self) -> None:
         """Prepare the connection for consumers."""
@@ -84,21 +82,20 @@ class Session:
         return self._publisher
 
     async def _open_publisher(self) -> ChannelPool:
-        first = self.connection
-        if not isinstance(first._shell, SocketShell):
+        if not self.shell.uses_socket:
             # Blocked publishes must not use up the channels for declarations.
-            return ChannelPool(first)
-        # Another failover URL may lead to a broker that does not have the same queues.
-        second = ChannelPool(Connection([first._urls[0]], first.options, False, None))
+            return ChannelPool(self.connection)
+        second = None
         try:
-            await second.connection._attempt(None)
+            # Another failover URL may lead to a broker that does not have the same queues.
+            second = ChannelPool(await self.connection._open_another())
             self._publisher = second  # `close` must find it if this task is cancelled
             async with second.channel():
                 return second
         except TRANSPORT_ERRORS as error:  # such as a limit on connections or channels
             logger.warning("cannot open a second connection for publishing: %s", error)
-            if self._publisher is second:
-                await close_connection(second.connection)
+            if second is not None:
+                await second.close()
             return self.pool
 
     async def close(self) -> None:
@@ -106,8 +103,8 @@ class Session:
         if self._stalls is not None:
             self._stalls.close()
         self.on_close()
-        connections = {each.connection for each in (self.pool, self._publisher) if each}
-        await asyncio.gather(*map(close_connection, connections))
+        pools = {each.connection: each for each in (self.pool, self._publisher) if each}
+        await asyncio.gather(*(each.close() for each in pools.values()))
 
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue as `ChannelPool.send` does, without holding up acks."""
@@ -129,8 +126,8 @@ class Sessions:
     def __init__(self, url: Url, options: Mapping[str, Any]) -> None:
         self._connect = prepare_connection(url, WORKER, **options)
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
-        self.first_url = self._connect._urls[0]
-        self.schemes = [url.transport for url in self._connect._urls]
+        self.first_url = self._connect.urls[0]
+        self.schemes = [url.transport for url in self._connect.urls]
         self._failover = Failover(self._connect)
         self._last_outage = 0.0
         self._current: Session | None = None
@@ -149,20 +146,20 @@ class Sessions:
 
         That is so in a signal handler that has interrupted a call to the same in-process broker.
         """
-        return self._current is not None and self._current.connection._shell.is_locked_by_caller
+        return self._current is not None and self._current.shell.is_locked_by_caller
 
     def on_timeout(self, seconds: float) -> None:
         """Check in the background whether the server has gone silent, if there is another URL."""
         is_probing = self._probe is not None and not self._probe.done()
-        if self._current and len(self._connect._urls) > 1 and not (is_probing or self.blocked):
+        if self._current and len(self._connect.urls) > 1 and not (is_probing or self.blocked):
             limit = max(seconds / 3, MIN_PROBE_TIMEOUT)  # the next operation can still fail over
-            self._probe = asyncio.create_task(drop_if_silent(self._current.connection, limit))
+            self._probe = asyncio.create_task(self._current.pool.drop_if_silent(limit))
 
     async def open_session(self) -> Session | None:
         """Return the current session if it is open, without connecting."""
         if (current := self._current) is None:
             return None
-        if current.connection._shell.is_synchronous:
+        if current.shell.is_synchronous:
             await asyncio.sleep(0)  # a series of in-process operations would never yield
         return current if current.connection.connected and not self._lock.locked() else None
 

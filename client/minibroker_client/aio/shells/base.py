@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator
-from typing import ClassVar, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
 
 from ...lifecycle.steps import ChannelIO, ConnectionIO, MaybeAwaitable
 from ...transport.base import Listener
+
+if TYPE_CHECKING:
+    from minibroker.jobs.requests import JobRequest
 
 C = TypeVar("C", bound=ChannelIO)
 
@@ -34,6 +37,35 @@ class Shell(ConnectionIO, Protocol[C]):
     """Whether the connection leads to a backend such as Redis, and not to a broker."""
     is_synchronous: ClassVar[bool]
     """Whether calls on the shell's channels return their results instead of awaitables."""
+    uses_socket: ClassVar[bool] = False
+    """Whether all channels share a socket to a broker, which can stop reading or go silent."""
+    went_silent: bool = False
+    """Whether the connection was aborted because the broker had stopped responding."""
+
+    @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The properties that the broker announces, such as `version`. A backend has none."""
+        return {}
+
+    @property
+    def heartbeat(self) -> float:
+        """The negotiated heartbeat interval in seconds, or 0 without heartbeats."""
+        return 0
+
+    @property
+    def is_in_memory(self) -> bool:
+        """Whether the broker runs in this process, and has no data directory."""
+        return False
+
+    @property
+    def limits_connections(self) -> bool:
+        """Whether the broker is known to limit the number of this user's connections."""
+        return False
+
+    @property
+    def job_runner(self) -> Callable[[JobRequest], Any] | None:
+        """An in-process broker's function for job requests. It blocks; any thread may call it."""
+        return None
 
     @property
     def has_implicit_queues(self) -> bool:
@@ -143,6 +175,15 @@ class Shell(ConnectionIO, Protocol[C]):
         Returns `False` if the shell does not support this.
         """
         return False
+
+    def write_out(self) -> None:
+        """Write an in-process broker's changes to its data directory, if it has one."""
+
+    def abort(self) -> None:
+        """Close the socket, if there is one, without waiting for the broker."""
+
+    def abort_as_silent(self, reason: str) -> None:
+        """End the connection to a broker that has stopped responding, if it has a socket."""
 
     async def close(self) -> None:
         """Close the connection, after sending any pending publishes."""

@@ -7,20 +7,30 @@ confirms come from the commit thread.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeGuard
+from typing import TYPE_CHECKING, Any, TypeGuard, cast
+
+from minibroker.common.lazy_imports import LazyModule
+from minibroker.jobs.features import FEATURES
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
 from .base import COMPLETED, Shell
 
 if TYPE_CHECKING:
+    from minibroker.broker.broker import Broker
+    from minibroker.jobs.requests import JobRequest
+    from minibroker.model import jobs as model_jobs
+    from minibroker.model.contents import JobResult
+
     from ...transport.model_channel import MemoryChannel, PersistentChannel
     from ...transport.model_connection import MemoryConnection
+else:  # a server's client does not load the broker's model
+    model_jobs = LazyModule("minibroker.model.jobs")
 
 EVENTS_PER_ITERATION = 200
 """The maximum number of events dispatched in one event-loop iteration."""
@@ -69,7 +79,6 @@ class LocalShell(Shell["MemoryChannel"]):
         """Completes when the broker unblocks publishers or the connection is closed."""
         self._flow_control = inner.inner.vhost.broker.flow_control
         self._events_left = EVENTS_PER_ITERATION
-        self.profile = inner.inner.vhost.profile
         inner.add_wake_callback(self._wake)
         inner.refill_send_budget(SEND_BUDGET)
 
@@ -88,6 +97,38 @@ class LocalShell(Shell["MemoryChannel"]):
         """Whether the calling thread holds the broker's lock."""
         lock: Any = self._inner.inner.vhost.broker.lock
         return bool(lock._is_owned())
+
+    @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The RabbitMQ version that the broker imitates, and the broker's job features."""
+        vhost = self._inner.inner.vhost
+        features = model_jobs.native_job_features(vhost.broker)
+        return {"version": vhost.profile.version, FEATURES: features}
+
+    @property
+    def is_in_memory(self) -> bool:
+        """Whether the broker has no data directory."""
+        return self._inner.inner.vhost.journal is None
+
+    @property
+    def limits_connections(self) -> bool:
+        """Whether the broker, the virtual host or the user has a connection limit."""
+        local = self._inner.inner
+        vhost, broker = local.vhost, local.vhost.broker
+        user_limit = broker.users.max_connections(local.user)
+        limits = broker.limits.connections, vhost.limits.connections, user_limit
+        return any(each is not None and each >= 0 for each in limits)
+
+    @property
+    def job_runner(self) -> Callable[[JobRequest], JobResult]:
+        """The function for job requests; see `Shell.job_runner`."""
+        return self._run_job_request
+
+    def _run_job_request(self, request: JobRequest) -> JobResult:
+        local = self._inner.inner
+        model_jobs.check_access(local, request)
+        broker = cast("Broker", local._broker_ref)
+        return broker.contents._run_job_request(request, local.vhost.name)
 
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""

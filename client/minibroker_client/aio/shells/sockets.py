@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from math import inf
@@ -130,12 +130,12 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     """A connection over a socket, in one event loop."""
 
     is_synchronous = False
+    uses_socket = True
 
     def __init__(self, address: Address, protocol_type: type[ProtocolConnection]) -> None:
         self.transport: asyncio.Transport | None = None
         """The socket's asyncio transport, or `None` until the socket is connected."""
         self.went_silent = False
-        """Whether the connection was aborted because the broker had stopped responding."""
         self.guard: AbstractContextManager[None] = nullcontext()
         self._loop = asyncio.get_running_loop()
         self._url = masked_url(address)
@@ -224,6 +224,16 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     def reason(self) -> Exception | None:
         """The error that ended the connection, if there was one."""
         return self.protocol.reason
+
+    @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The properties from the broker's handshake."""
+        return self.protocol.server_properties
+
+    @property
+    def heartbeat(self) -> float:
+        """The negotiated heartbeat interval in seconds, or 0 without heartbeats."""
+        return self.protocol.heartbeat
 
     @property
     def is_ready(self) -> bool:
@@ -511,11 +521,15 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
 
     # -- Closing
 
+    def abort(self) -> None:
+        """Close the socket without waiting for the broker."""
+        if self.transport is not None:
+            self.transport.abort()
+
     def abort_as_silent(self, reason: str) -> None:
         """End the connection to a broker that has stopped responding."""
-        assert self.transport is not None
         self.went_silent = True
-        self.transport.abort()
+        self.abort()
         self._end_as_lost(reason)
 
     def _forked(self, parent: int) -> None:

@@ -23,7 +23,6 @@ from minibroker.common.real_time import monotonic
 from minibroker.common.signals import raised_by_signal_handler
 from minibroker.wire.amqp.spec import ConfirmSelect
 
-from ...aio.shells.local import LocalShell
 from ...exceptions import PublisherBlocked
 from ...lifecycle.publishes import nack_error
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
@@ -36,7 +35,6 @@ from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session
 
 if TYPE_CHECKING:
-    from minibroker.core.local import LocalConnection
     from minibroker.storage.commit.committer import Committer
 
     from ...transport.model_connection import MemoryConnection
@@ -218,17 +216,16 @@ class InProcessSender(DirectSender["MemoryConnection"]):
 
 def open_direct_sender(session: Session) -> DirectSender[Any] | None:
     """Open a sender that closes with a session, if that is on a data directory."""
-    connection, shell = session.connection, session.connection._shell
+    connection, shell, urls = session.connection, session.shell, session.pool.urls
     if not (isinstance(session.dialect, DirectoryDialect) and connection.connected):
         return None
-    if isinstance(shell, LocalShell):
-        if _limits_connections(shell._inner.inner):
-            return None  # the application may need the remaining ones
-    elif len(connection._urls) > 1:
+    if shell.limits_connections:
+        return None  # the application may need the remaining ones
+    if shell.uses_socket and len(urls) > 1:
         return None  # only the event loop fails over from a silent broker
     options = {**connection.options, "on_blocked": None, "on_unblocked": None}
     try:
-        sender = _connect(replace(connection._urls[0], password=None).address(options))
+        sender = _connect(replace(urls[0], password=None).address(options))
     except (*TRANSPORT_ERRORS, RuntimeError):  # such as a limit on threads
         return None
     session.on_close = sender.close
@@ -243,10 +240,3 @@ def _connect(address: Address) -> DirectSender[Any]:
 
     # This blocks the event loop, but the broker has just answered.
     return SocketSender(transport.connect(replace(address, connect_timeout=REPLY_GRACE)))
-
-
-def _limits_connections(local: LocalConnection) -> bool:
-    vhost, broker = local.vhost, local.vhost.broker
-    user_limit = broker.users.max_connections(local.user)
-    limits = broker.limits.connections, vhost.limits.connections, user_limit
-    return any(each is not None and each >= 0 for each in limits)
