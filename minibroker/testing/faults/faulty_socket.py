@@ -16,13 +16,14 @@ from ...errors import AccessRefused, ConnectionForced
 from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...processes.sockets import Ports
-from ...server.listener import Server, _Socket
+from ...server.listener import Server
 from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
 from ..patches.installer import release
 from ..patches.origins import UNKNOWN, Origin, Supervised, current_origin
 from ..processes.supervised import Supervisor
+from ..waiting.unread_bytes import WatchedSocket
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 
@@ -187,7 +188,7 @@ class FaultyTransport(asyncio.Transport):
         return self._inner.get_extra_info(name, default)
 
 
-class FaultySocket(_Socket):
+class FaultySocket(WatchedSocket):
     """A server socket that uses a `FaultyTransport` and records the errors that it sends."""
 
     wire: FaultyTransport
@@ -201,6 +202,11 @@ class FaultySocket(_Socket):
     def half_open(self) -> bool:
         """Whether a fault has stopped all traffic on the socket."""
         return self.wire.frozen
+
+    @property
+    def has_completed_read(self) -> bool:
+        """Whether data has left the socket but has not reached the protocol. Only on Windows."""
+        return self.wire.has_completed_read
 
     @property
     def client(self) -> ClientSocket | None:

@@ -19,7 +19,7 @@ from ...model.broker_model import BrokerModel
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.naming import describe_channel, describe_connection, describe_consumer
-from ...model.queues import Entry
+from ...model.queues import BaseQueue, Entry
 from ...model.vhost import VHost
 from ...server import HostedServer
 from ..formatting import samples
@@ -97,6 +97,14 @@ class Scope:
     thread_timeout: float = THREAD_TIMEOUT
     in_own_loop: bool = False
     """Whether the caller lets its event loop run, so that the callbacks in that loop count."""
+
+
+class WatchedChannel(Channel):
+    """A client's channel on a test broker. The broker's internal channels are plain ones."""
+
+    __slots__ = ("worker_queue",)
+    worker_queue: BaseQueue | None
+    """The queue that a `Worker` reads on this channel, even while its consumer is paused."""
 
 
 def matches_any(queue: str, patterns: Collection[str]) -> bool:
@@ -358,7 +366,7 @@ def describe_unfinished(vhost: VHost) -> Iterator[str]:
 def _describe_paused_workers(connection: Connection) -> Iterator[str]:
     """Describe the messages that a `Worker` between two jobs is about to fetch."""
     for channel in connection.channels:
-        queue = getattr(channel, "worker_queue", None)
+        queue = channel.worker_queue if isinstance(channel, WatchedChannel) else None
         if queue is None or channel.consumers or not queue.message_count:
             continue
         if not any(each._unacked for each in connection.channels):

@@ -13,10 +13,9 @@ from weakref import WeakKeyDictionary
 from ...common.real_time import monotonic
 from ...model.connection import Connection
 from ...server import HostedServer, Server
-from ...server.listener import _Socket
-from ...server.protocol import ServerConnection, server_connection_of
+from ...server.protocol import ServerConnection, SocketOwner, server_connection_of
 from ..patches.origins import UNKNOWN
-from .unread_bytes import is_half_open
+from .unread_bytes import WatchedSocket
 
 SERVER_REPLY_TIMEOUT = 5.0
 """Seconds to wait for a server's reply."""
@@ -57,22 +56,28 @@ def _clients(server: Server) -> list[ServerConnection]:
     model = server.broker._model
     with model.lock:
         served = filter(None, map(server_connection_of, model.connections()))
-        on_websockets = [each for each in served if not isinstance(each.owner, _Socket)]
+        on_websockets = [each for each in served if not isinstance(each.owner, WatchedSocket)]
     return [each.protocol for each in list(server.connections)] + on_websockets
 
 
-def _may_be_reading(socket: object, connection: Connection) -> bool:
+def _may_be_reading(socket: SocketOwner, connection: Connection) -> bool:
     """Return whether to spare a client: py-amqp restarts a read's timeout at every frame."""
-    if (client := getattr(socket, "client", None)) is not None:
-        return bool(client.is_receiving)
-    is_supervised = getattr(socket, "origin", UNKNOWN) is not UNKNOWN
-    return is_supervised or not any(each._unacked for each in connection.channels)
+    if isinstance(socket, WatchedSocket):
+        if (client := socket.client) is not None:
+            return client.is_receiving
+        if socket.origin is not UNKNOWN:  # a supervised process
+            return True
+    return not any(each._unacked for each in connection.channels)
+
+
+def _is_half_open(client: ServerConnection) -> bool:
+    return isinstance(client.owner, WatchedSocket) and client.owner.half_open
 
 
 def mark_clients_alive(server: HostedServer) -> None:
     """Treat heartbeats as just exchanged with all clients but half-open ones. Thread-safe."""
     for each in _clients(server._server):
-        if not is_half_open(each.owner):
+        if not _is_half_open(each):
             each.heartbeats.received = each.heartbeats.sent = True
 
 
@@ -80,7 +85,7 @@ def mark_clients_alive(server: HostedServer) -> None:
 def heartbeat_checks_suspended(server: HostedServer) -> Iterator[None]:
     """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
     clients = server._call_in_loop(_clients, SERVER_REPLY_TIMEOUT)
-    protocols = [each for each in clients if not is_half_open(each.owner)]
+    protocols = [each for each in clients if not _is_half_open(each)]
     suspended = [each for each in protocols if not each.heartbeats.paused]
     for each in suspended:
         each.heartbeats.paused = True

@@ -18,10 +18,11 @@ import socket
 import stat
 import sys
 import threading
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from ...common.advice import caller_location, warn_at
@@ -29,8 +30,10 @@ from ...common.real_time import monotonic
 from ...common.unix_sockets import AF_UNIX
 from ...model.connection import Connection
 from ...server import HostedServer, Server
+from ...server.accepting import Acceptor
 from ...server.listener import _Socket
 from ..patches.client_sockets import ClientSocket
+from ..patches.origins import Origin
 from .deadline import Deadline
 from .pika_connections import wait_until_sent
 
@@ -56,15 +59,38 @@ ARRIVAL_POLL_INTERVAL = 0.0002
 """Seconds between comparisons of the counts."""
 
 
-def clients_of(servers: Iterable[HostedServer]) -> Iterator[_Socket]:
+class WatchedSocket(_Socket):
+    """The interface of every socket that a test broker serves; see `faults.faulty_socket`."""
+
+    @property
+    @abstractmethod
+    def half_open(self) -> bool:
+        """Whether a fault has stopped all traffic on the socket."""
+
+    @property
+    @abstractmethod
+    def has_completed_read(self) -> bool:
+        """Whether data has left the socket but has not reached the protocol. Only on Windows."""
+
+    @property
+    @abstractmethod
+    def client(self) -> ClientSocket | None:
+        """The other end of the socket, if it is known to be in this process."""
+
+    @property
+    @abstractmethod
+    def origin(self) -> Origin:
+        """The party at the other end. The first access must not hold the broker's lock."""
+
+
+def _sockets_of(server: Server) -> list[WatchedSocket]:
+    return cast("list[WatchedSocket]", list(server.connections))
+
+
+def clients_of(servers: Iterable[HostedServer]) -> Iterator[WatchedSocket]:
     """Yield the client sockets of these servers. Thread-safe."""
     for server in servers:
-        yield from list(server._server.connections)
-
-
-def is_half_open(client: object) -> bool:
-    """Return whether a fault has stopped all traffic on a socket."""
-    return getattr(client, "half_open", False)
+        yield from _sockets_of(server._server)
 
 
 def wait_until_read(
@@ -108,7 +134,7 @@ def has_unread(server: Server) -> bool:
     """Return whether a server has unread data, an unflushed write or a client to accept."""
     if any(each.dirty for each in server.connections):
         return True
-    if any(getattr(each, "has_pending_setup", False) for each in server._servers):
+    if any(isinstance(each, Acceptor) and each.has_pending_setup for each in server._servers):
         return True
     numbers = [sock.fileno() for each in server._servers for sock in each.sockets]
     for transport in [each.transport for each in server.connections]:
@@ -118,11 +144,7 @@ def has_unread(server: Server) -> bool:
                 return True  # the closure is reported in the next loop iteration
         elif transport.is_reading():
             numbers.append(number)
-    return bool(readable(numbers)) or any(map(_has_completed_read, server.connections))
-
-
-def _has_completed_read(client: _Socket) -> bool:
-    return getattr(client.transport, "has_completed_read", False)
+    return bool(readable(numbers)) or any(each.has_completed_read for each in _sockets_of(server))
 
 
 def readable(numbers: list[int]) -> list[int]:
@@ -144,7 +166,7 @@ def external_connections(servers: Iterable[HostedServer]) -> set[Connection]:
     found = set()
     ours: set[object] | None = None
     for each in clients_of(servers):
-        if each.protocol.model is None or getattr(each, "client", None) is not None:
+        if each.protocol.model is None or each.client is not None:
             continue
         if each not in _is_external:
             ours = set(_own_sockets(lambda own: own.getsockname())) if ours is None else ours
@@ -218,8 +240,8 @@ def unread_by(servers: Iterable[HostedServer]) -> list[str]:
 def _unread(server: Server) -> list[str]:
     found: list[str] = []
     sockets = {}
-    for each in server.connections:
-        if is_half_open(each):
+    for each in _sockets_of(server):
+        if each.half_open:
             continue
         sock = each.transport.get_extra_info("socket")
         if sock is not None and sock.fileno() >= 0:
@@ -237,22 +259,22 @@ def _unread(server: Server) -> list[str]:
     found += [
         f"{each.name} sent data that has not been read yet"
         for number, each in sockets.items()
-        if number in with_data or _has_completed_read(each)
+        if number in with_data or each.has_completed_read
     ]
     return found
 
 
-def _counts_of(served: _Socket) -> ClientSocket | None:
+def _counts_of(served: WatchedSocket) -> ClientSocket | None:
     """Return the client's end of a socket if its counts are comparable with the server's."""
-    client: ClientSocket | None = getattr(served, "client", None)
+    client = served.client
     is_plain = served.transport.get_extra_info("ssl_object") is None
     return client if client is not None and client.sent and is_plain else None
 
 
-def _is_missing(served: _Socket, sent: int) -> bool:
+def _is_missing(served: WatchedSocket, sent: int) -> bool:
     """Return whether the server has yet to receive, and would accept, the first `sent` bytes."""
     protocol = served.protocol
-    is_open = not (served._lost or protocol.ending or is_half_open(served))
+    is_open = not (served._lost or protocol.ending or served.half_open)
     return protocol.peer.received < sent and is_open and protocol.reading
 
 
@@ -306,7 +328,7 @@ def is_in_transit_to_clients(servers: Iterable[HostedServer]) -> bool:
     """Return whether a client in this process cannot read some of the data sent to it yet."""
     for each in clients_of(servers):
         client = _counts_of(each)
-        if client is None or is_half_open(each) or each._lost:
+        if client is None or each.half_open or each._lost:
             continue
         sock = client.socket()
         number = -1 if sock is None else sock.fileno()
