@@ -267,7 +267,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
 
     def expect_late_reply(self, channel: SharedChannel, method: Any, error: Exception) -> None:
         """Make sure that a reply whose wait has timed out is not mistaken for the next one."""
-        if getattr(error, "reply_code", None):
+        if isinstance(error, BrokerUnavailable) and error.reply_code:
             return  # the broker has closed the channel, so there will be no reply
         if isinstance(method, list):  # `basic.get`, whose message would stay unacked
             self._abort()

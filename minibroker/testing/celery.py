@@ -65,10 +65,7 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
     Raises:
         ValueError: The broker's clock is not a `ManualClock`.
     """
-    clock = broker.clock
-    if not isinstance(clock, ManualClock):
-        getattr(clock, "advance", None)  # skips the test if this is a real broker's clock
-        raise ValueError(f"follow_clock() requires a broker with a ManualClock, not {clock!r}")
+    clock = broker._require_manual_clock("follow_clock()")
     waiting = ScheduledTasks()
     pause = partial(_wait_for_tasks, broker, timeout)
     step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})

@@ -151,8 +151,9 @@ class TaskErrorPlugin:
         ]:
             signal.connect(receiver)
             stack.callback(signal.disconnect, receiver)
-        for broker in getattr(config.stash.get(SHARED, None), "_brokers", ()):
-            self._watch(broker)
+        if SHARED in config.stash:
+            for broker in config.stash[SHARED]._brokers:
+                self._watch(broker)
         creation_listeners.append(self._watch)
         stack.callback(creation_listeners.remove, self._watch)
 

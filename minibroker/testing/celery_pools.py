@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..common.celery_apps import celery_apps
+from ..common.lazy_imports import imported_class
 from .patches.addresses import LOCAL_HOSTS
 
 
@@ -29,10 +30,13 @@ def reset_celery_pools(host: str, port: int, vhost: str | None = None) -> None:
 
 def reset_in_process_pools(broker: object) -> None:
     """Discard the connections of each application that has reached `broker` through `use`."""
+    in_process: Any = imported_class("minibroker.kombu.kombu_connection", "Connection")
+    if in_process is None:
+        return
 
     def has_broker(pool: Any) -> bool:
         opened = (vars(each).get("_connection") for each in list(pool._resource.queue))
-        return any(getattr(each, "broker", None) is broker for each in opened)
+        return any(isinstance(each, in_process) and each.broker is broker for each in opened)
 
     _reset_pools(has_broker)
 

@@ -373,6 +373,12 @@ class TestBroker(Broker, VHostInspector):
 
     # -- time
 
+    def _require_manual_clock(self, caller: str) -> ManualClock:
+        """Return the clock. Raises ValueError unless the test can advance it."""
+        if not isinstance(self.clock, ManualClock):
+            raise ValueError(f"{caller} requires a broker with a ManualClock, not {self.clock!r}")
+        return self.clock
+
     def _next_deadline(self) -> int | None:
         """Return the time of the broker's next deadline. The clock calls this before each step.
 

@@ -109,8 +109,10 @@ def _publish(target: Target, request: Request) -> object:
                 return views.published_view(cast("PublishedMessage", latest))
     except NotFound as error:
         raise HttpError(404, error.reply_text) from None
-    except (AMQPError, PublisherBlocked) as error:
-        raise HttpError(409, getattr(error, "reply_text", str(error))) from None
+    except AMQPError as error:
+        raise HttpError(409, error.reply_text) from None
+    except PublisherBlocked as error:
+        raise HttpError(409, str(error)) from None
     except (TypeError, ValueError) as error:
         raise HttpError(400, f"cannot publish the message: {error}") from None
 

@@ -49,7 +49,7 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     terminal.section("fault exploration")
     results = summary.write_findings(shows_problems=not summary.is_full)
     tests = pluralize(sum(bool(each["explored"]) for each in by_test.values()), "test")
-    is_redirected = getattr(config.stash.get(SHARED, None), "serves_localhost", False)
+    is_redirected = SHARED in config.stash and config.stash[SHARED].serves_localhost
     reason = f": no passing test used a test broker{'' if is_redirected else LOCALHOST_HINT}"
     summary.write_counts(results, f" in {tests}", "" if reports else reason)
     is_partial = config.getoption("keyword") or config.getoption("file_or_dir")

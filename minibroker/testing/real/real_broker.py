@@ -247,6 +247,10 @@ class RealBroker(Assertions):
 
     # -- Unsupported features
 
+    def _require_manual_clock(self, caller: str) -> NoReturn:
+        __tracebackhide__ = True
+        skip("broker_clock.advance")
+
     def __getattr__(self, name: str) -> NoReturn:
         __tracebackhide__ = True
         feature = f"broker.{name}"

@@ -101,7 +101,8 @@ class Settler:
         """
         if self._activity.holds_lock():
             return False
-        advancing = getattr(self._broker.clock, "_advancing_thread", None)
+        clock = self._broker.clock
+        advancing = clock._advancing_thread if isinstance(clock, ManualClock) else None
         if advancing not in {None, threading.get_ident()}:
             idle = False  # the thread that advances the clock is waiting for this one
         else:
