@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     setup_options.add_arguments(parser)
     add_options(parser)
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_run, command="serve")
 
 
 def add_options(

@@ -86,7 +86,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser._option_string_actions[
         "--data"
     ].help = "use your own data directory, which `down -v` never deletes"
-    parser.set_defaults(run=lambda options: start(vars(options)))
+    parser.set_defaults(run=lambda options: start(vars(options)), command="up")
 
 
 def start(given: Mapping[str, Any]) -> int:

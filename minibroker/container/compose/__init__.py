@@ -29,7 +29,9 @@ class NoService(OptionError):
 
 
 def translate(given: Mapping[str, Any], environment: Mapping[str, str]) -> Translation:
-    """Read the files of `--compose`, given the command-line values of `serve` or `run`.
+    """Read the files of `--compose`, given the command-line values.
+
+    `given["command"]` is "serve", "run" or "up", which differ in their use of a data volume.
 
     Raises:
         OptionError: A file is invalid, too large or unreadable, the service is ambiguous, or a

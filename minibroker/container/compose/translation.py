@@ -139,17 +139,17 @@ class _Translator:
 
     def _data_directory(self) -> str | None:
         volume, project = self._broker.data_volume, self._project
-        is_up, is_run = "detach" in self._given, "explore" in self._given  # their own options
+        command = self._given["command"]
         if self._explicit("data"):
             return None
-        if is_run or (self._explicit("test") and not is_up):
+        if command == "run" or (command == "serve" and self._explicit("test")):
             if volume is not None:
                 self._ignored.append(
                     "the data volume, so that each run starts with an empty broker"
                 )
             return None
         if volume is None:
-            if not is_up:
+            if command == "serve":
                 self._notes.append(
                     "the service has no data volume, so messages are only in memory and a restart "
                     "discards them; `minibroker up` keeps them"

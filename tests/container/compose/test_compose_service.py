@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from minibroker.cli import make_parser
 from minibroker.container import compose
 from minibroker.model.profile import profile_for_version
 from minibroker.node.options import collect
@@ -193,7 +194,16 @@ def test_a_data_volume_becomes_a_stable_directory_elsewhere(project, settings):
     assert given["data"] != project.translate(COMPOSE_PROJECT_NAME="other").given["data"]
     assert given["data"] in project.report()
     assert project.files().keys() == {PLUGINS, DEFAULTS}
-    assert compose.translate({**given, "data": None, "explore": False}, {}).given["data"] is None
+
+
+@pytest.mark.parametrize(
+    ("words", "is_stored"),
+    [("serve", True), ("serve --test", False), ("run", False), ("up", True), ("up --test", True)],
+)
+def test_the_command_decides_whether_a_data_volume_is_stored(project, words, is_stored):
+    project.broker("volumes: ['v:/var/lib/rabbitmq']")
+    given = vars(make_parser().parse_args([*words.split(), "--compose"]))
+    assert (compose.translate(given, {}).given["data"] is not None) is is_stored
 
 
 def test_an_anonymous_data_volume_is_not_stored(project):
