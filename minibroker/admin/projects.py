@@ -160,13 +160,19 @@ def _read(file: Path) -> Project | None:
     with suppress(OSError, ValueError, TypeError, AttributeError):
         stored = json.loads(file.read_bytes()).items()
         project = Project(**{name: value for name, value in stored if name in Project.__slots__})
-        if project.run and not project.ports:  # version 0.5.0 stored only the lines that it printed
-            urls = dict(each.split(" ", 1) for each in project.run.get("lines", ()))
-            for name, word in ("amqp", "ready"), ("http", "management"):
-                if port := urlsplit(urls.get(word, "")).port:
-                    project.ports[name] = [port]
+        if project.run and "is_detached" not in project.run:
+            _complete_from_lines(project)
         return project
     return None
+
+
+def _complete_from_lines(project: Project) -> None:
+    """Complete a record of version 0.5.0, which stored only the lines that it printed."""
+    printed = dict(each.split(" ", 1) for each in project.run.get("lines", ()))
+    project.run["is_detached"] = "log" in printed
+    for name, word in ("amqp", "ready"), ("http", "management"):
+        if port := urlsplit(printed.get(word, "")).port:
+            project.ports.setdefault(name, [port])
 
 
 def all_projects() -> list[Project]:

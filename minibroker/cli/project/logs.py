@@ -38,7 +38,7 @@ def _count_or_all(text: str) -> int | None:
 def _run(options: argparse.Namespace) -> None:
     project = started_project(location_of(options))
     log = project.folder / LOG
-    is_foreground = project.is_running() and f"log {log}" not in project.run["lines"]
+    is_foreground = project.is_running() and not project.run["is_detached"]
     if is_foreground or not log.exists():
         raise ValueError(f"the broker of {project} was started without -d, to log to its terminal")
     reader = LogReader(log, with_previous=True)

@@ -113,10 +113,15 @@ class ProjectBroker(Supervisor):
             lines.append(f"log {project.folder / LOG}")
             self._log.flush()  # `up -d` shows the log up to the moment of readiness
         project.incomplete = [each for each in project.incomplete if each != project.data]
-        # Version 0.5.0, which another project may have installed, reads "management".
-        facts = {"pid": os.getpid(), "management": ready["management"], "lines": lines}
-        moved = _moved_ports(config, ready["ports"])
-        project.run = {**facts, "notices": notices, "moved": moved}
+        project.run = {
+            "pid": os.getpid(),
+            "is_detached": self._log is not None,
+            # Version 0.5.0, which another project may have installed, reads "management".
+            "management": ready["management"],
+            "lines": lines,
+            "notices": notices,
+            "moved": _moved_ports(config, ready["ports"]),
+        }
         project.ports, project.command = ready["ports"], self._command
         project.save()
         if self._log is None:

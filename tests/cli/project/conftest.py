@@ -64,7 +64,8 @@ class Shell:
     def running(self, directory, ports=None, **fields):
         """Store a project and hold its lock, as if its broker were running."""
         fields = {"started_in": str(self.home / directory), "ports": ports or {}, **fields}
-        project = self.record(directory, run={"pid": os.getpid(), "lines": ["ready x"]}, **fields)
+        run = {"pid": os.getpid(), "is_detached": False, "lines": ["ready x"]}
+        project = self.record(directory, run=run, **fields)
         self.locks.enter_context(DirectoryLock(project.folder))
         return project
 

@@ -222,6 +222,7 @@ def test_a_directory_with_its_own_data_can_start_beside_a_broker_that_was_select
 
 def test_the_ports_of_a_broker_that_0_5_0_has_started_are_known(sh):
     project = sh.running("shop")
+    del project.run["is_detached"]
     project.run["lines"] = ["ready amqp://127.0.0.1:5672", "management http://127.0.0.1:15672"]
     project.save()
     assert project.reloaded().ports == DEFAULT_PORTS

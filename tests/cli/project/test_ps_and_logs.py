@@ -47,10 +47,27 @@ def test_logs_begins_with_the_previous_start(sh, options, expected):
     assert sh(f"logs {options}").split() == list(expected)
 
 
-def test_logs_does_not_show_an_old_log_for_a_broker_in_the_foreground(sh):
-    (sh.running("shop").folder / LOG).write_text("old\n")
+@pytest.mark.parametrize(
+    "run", [{"is_detached": False}, {"lines": ["ready x"]}], ids=["current", "0.5.0"]
+)
+def test_logs_does_not_show_an_old_log_for_a_broker_in_the_foreground(sh, run):
+    project = sh.running("shop")
+    project.run = {"pid": project.run["pid"], **run}
+    project.save()
+    (project.folder / LOG).write_text("old\n")
     sh("logs", status=2)
     assert "without -d" in sh.errors
+
+
+@pytest.mark.parametrize(
+    "run", [{"is_detached": True}, {"lines": ["log broker.log"]}], ids=["current", "0.5.0"]
+)
+def test_logs_shows_the_log_of_a_broker_in_the_background(sh, run):
+    project = sh.running("shop")
+    project.run = {"pid": project.run["pid"], **run}
+    project.save()
+    (project.folder / LOG).write_text("new\n")
+    assert sh("logs") == "new\n"
 
 
 def test_a_reader_gets_each_line_once_across_a_rotation(tmp_path):
