@@ -98,7 +98,10 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     default = "all" if command in ALL_VHOSTS else usual
     add_name(parser, "vhosts", "--vhost", help=f"the virtual host (default: {default})")
     parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
-    parser.set_defaults(run=partial(_run, run), command=command)
+    # `object` is the kind of thing that `name` names. `declare` and `delete` replace it.
+    parser.set_defaults(
+        run=partial(_run, run), command=command, object="queue", transport_options=None
+    )
 
 
 def _run(run: Run, options: Namespace) -> int | None:
@@ -135,7 +138,7 @@ def _run_in_vhost(run: Run, api: Api, options: Namespace) -> int | None:
 
 def _other_vhosts_of_queue(api: Api, options: Namespace) -> str:
     """List the virtual hosts that have the command's queue, if its own does not."""
-    is_queue = getattr(options, "object", "queue") in {"queue", "messages"}
+    is_queue = options.object in {"queue", "messages"}
     if is_queue and not api.is_backend and not options.command.startswith("declare"):
         with suppress(RequestRejected):
             queues = api.get("queues", columns="name,vhost")
@@ -149,7 +152,7 @@ def _api_for(run: Run, options: Namespace) -> Api:
     is_job_command = options.command in JOB_COMMANDS and is_postgresql_url(url)
     if is_job_command or (options.command in BACKEND_COMMANDS and is_backend_url(url)):
         return _backend_api(url, options)
-    if getattr(options, "transport_options", None):
+    if options.transport_options:
         raise ValueError("--option requires the URL of a backend, such as redis://localhost/0")
     return open_api(options.url, initialize=run is run_declare)
 

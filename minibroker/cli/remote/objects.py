@@ -74,7 +74,7 @@ def _policy(options: Namespace) -> dict[str, Any]:
 
 
 def _permissions(options: Namespace) -> dict[str, Any]:
-    return {verb: getattr(options, verb) for verb in ("configure", "write", "read")}
+    return {"configure": options.configure, "write": options.write, "read": options.read}
 
 
 class Kind(NamedTuple):
@@ -135,11 +135,13 @@ def _type_choices(options: Namespace, reason: str) -> str:
     """
     from ...model import arguments, exchanges  # noqa: PLC0415 -- only needed after an error
 
-    given = getattr(options, "type", None)
+    if options.object not in {"queue", "exchange"}:
+        return ""
+    given = options.type
     known = arguments.KINDS if options.object == "queue" else exchanges.TYPES
     # RabbitMQ's HTTP API has one code for all invalid requests, so only the text names the cause.
     is_wrong = given and given not in known and f"type '{given}'" in reason
-    return list_choices(options.type, known) if is_wrong else ""
+    return list_choices(given, known) if is_wrong else ""
 
 
 def run_delete(api: Api, options: Namespace) -> None:
