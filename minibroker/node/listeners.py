@@ -58,7 +58,7 @@ class Listeners:
                 await self._open(config, listener)
             except OptionError as error:
                 if protocol.is_http and listener.origin == "default":
-                    cause = error.__context__
+                    cause = error.__cause__
                     shown = cause if isinstance(cause, ImportError) else error
                     logger.info("%s endpoint not started: %s", protocol.service, shown)
                 elif (protocol.carries or protocol.is_optional) and listener.origin == "rabbitmq":
@@ -81,7 +81,7 @@ class Listeners:
                 )  # fmt: skip
                 await self._bind(config, listener, 0, tls)
         except (ImportError, OSError, UnicodeError) as error:
-            raise OptionError(_describe_failure(listener, error)) from None
+            raise OptionError(_describe_failure(listener, error)) from error
 
     async def _bind(
         self, config: ServeConfig, listener: ListenerConfig, port: int, tls: ssl.SSLContext | None

@@ -38,6 +38,9 @@ class Job:
     Windows ends the job's processes when this process exits.
     """
 
+    _handle = ctypes.c_void_p()
+    """Remains null if the job cannot be created."""
+
     def __init__(self, process: Any) -> None:
         self._handle = ctypes.c_void_p(_check(_kernel.CreateJobObjectW(None, None)))
         limits = ctypes.create_string_buffer(144 if sys.maxsize > 1 << 32 else 112)
@@ -59,7 +62,7 @@ class Job:
         _kernel.TerminateJobObject(self._handle, 1)
 
     def __del__(self) -> None:
-        _kernel.CloseHandle(getattr(self, "_handle", None))
+        _kernel.CloseHandle(self._handle)
 
 
 def tcp_sockets() -> Iterator[tuple[int, int, int]]:

@@ -62,7 +62,7 @@ def error_message(error: BaseException) -> dict[str, Any]:
     return {
         "error": text[: MAX_LINE // 16],
         "type": type(error).__name__,
-        "process": getattr(error, "process", None),
+        "process": error.process if isinstance(error, LogLocked) else None,
     }
 
 

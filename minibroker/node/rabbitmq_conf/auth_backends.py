@@ -60,8 +60,9 @@ def translate(config: Configuration, plugins: Plugins) -> None:
         config.take_all(prefix)
         if chain:
             config.auth_backends[setting] = tuple(chain)
-    for key in config.keys("auth_http.") if "_http" not in vars(backends) else ():
-        config.ignore(key, "has no effect, because auth_backends has no usable http backend")
+    if not backends.has_http:
+        for key in config.keys("auth_http."):
+            config.ignore(key, "has no effect, because auth_backends has no usable http backend")
 
 
 def _leave_out(config: Configuration, key: str, error: Exception, remedy: Remedy | None) -> None:
@@ -80,6 +81,7 @@ class _Backends:
     def __init__(self, config: Configuration, plugins: Plugins) -> None:
         self._config = config
         self._plugins = plugins
+        self.has_http = False
 
     def entry(
         self, keys: dict[str, str], is_cached: bool = False
@@ -135,9 +137,11 @@ class _Backends:
         )
         tls = self._tls() if any(key.startswith(TLS) for key in self._config.entries) else None
         try:
-            return HttpAuth(user, vhost, resource, topic, method, request, connection, tls)
+            backend = HttpAuth(user, vhost, resource, topic, method, request, connection, tls)
         except ValueError as error:
             raise OptionError(f"auth_http.{error}") from None
+        self.has_http = True
+        return backend
 
     def _tls(self) -> ssl.SSLContext:
         import ssl  # noqa: PLC0415 -- slow to import
