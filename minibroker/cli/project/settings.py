@@ -47,7 +47,7 @@ def resolve(project: Project, given: Mapping[str, Any], is_quiet: bool = False) 
         with suppress(OptionError):  # `_apply_files` reports it
             if service != main_service(given["compose"] or [""], os.environ, env_files):
                 project.variant += f"/{service}"
-    own = own_settings(given)
+    own = own_settings(given)  # the user's choices, before the defaults and the Compose file
     given = {
         **given,
         "preload": "yes",

@@ -28,7 +28,10 @@ LOG_LINES = 20
 _SETUP_PROBLEM = re.compile(
     "TLS handshake failed|has no effect|listener is off|node starts empty|has no fixed version"
 )
-"""Matches the warnings about a set-up whose cause a client cannot see."""
+"""Matches the warnings about a set-up whose cause a client cannot see.
+
+They arrive as text in the log of another process, which a script may also have restarted.
+"""
 
 
 class RunBroker:
