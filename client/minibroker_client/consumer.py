@@ -19,6 +19,7 @@ from .message import Message, ReceivedMessage, SettledMessage
 from .queue import Queue
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import suggest_keywords
+from .support import trace_hooks
 from .support.prefetching import (
     ack_and_convert,
     should_ack_on_read,
@@ -90,6 +91,8 @@ class Consumer:
     _tags = count(1)  # Shared by all instances, so that tags are unique on a shared channel.
     _ends_quietly = False
     """Whether a `SimpleQueue` owns the consumer, and restarts it if the broker cancels it."""
+    _is_pulled = False
+    """Whether a pull-style API has started the consumer, whose callback only buffers messages."""
 
     @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -217,15 +220,19 @@ class Consumer:
         Args:
             no_ack: Use auto-ack mode. Defaults to the consumer's setting, then to each queue's.
         """
+        self._is_pulled = False
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
             if not self.consuming_from(queue):
                 self._consume(queue, queue.no_ack if no_ack is None else no_ack)
 
     def _consume(self, queue: Queue, no_ack: bool, arguments: Arguments = None) -> str:
+        receive = self._receiver(no_ack)
+        if trace_hooks.tracer is not None and not self._is_pulled:
+            receive = trace_hooks.tracer.trace_receiver(receive, self.channel)
         tag = self.channel.consume(
             queue.name,
-            self._receiver(no_ack),
+            receive,
             tag=f"{self.tag_prefix or 'ctag'}{next(self._tags)}",
             no_ack=no_ack,
             arguments=arguments or queue.consumer_arguments,
@@ -244,7 +251,7 @@ class Consumer:
         unknown. If a queue has a delivery limit and the channel has no prefetch limit, prefetch is
         capped at `max_messages` or `QUORUM_PREFETCH`, whichever is lower.
         """
-        channel = self.channel
+        channel, self._is_pulled = self.channel, True
         self._ack_on_read_tags &= {tag for tag, _ in self._active.values()}
         if not channel._lifecycle.prefetch and any(
             has_delivery_limit(each.queue_arguments) for each in self.queues
@@ -282,11 +289,11 @@ class Consumer:
             hand_out(message)
         consumer = message._delivery.consumer
         ack_on_read = consumer is not None and consumer.tag in self._ack_on_read_tags
-        return ack_and_convert(message, SettledMessage) if ack_on_read else message
-
-    def _pull_receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
-        """Build a `_receiver` for a pull-style API. Tracing does not count it as processing."""
-        return self._receiver(no_ack)
+        if ack_on_read:
+            message = ack_and_convert(message, SettledMessage)
+        if trace_hooks.tracer is not None:
+            trace_hooks.tracer.on_received(message)
+        return message
 
     def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
         """Build the callback that the transport calls with each delivery."""

@@ -35,8 +35,8 @@ PROGRAMS = {
         121,
         NETWORK | {"minibroker.storage", "minibroker_client"},
     ),
-    "memory": (PUT, 201, NETWORK | {"minibroker.storage"}),
-    "file": (PUT, 244, NETWORK),
+    "memory": (PUT, 202, NETWORK | {"minibroker.storage"}),
+    "file": (PUT, 245, NETWORK),
     "amqp": (PUT, 124, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }
 """Each program, the most MiniBroker modules that it may import, and modules that it must not."""

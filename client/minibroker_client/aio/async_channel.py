@@ -35,6 +35,7 @@ from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, director
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..protocol.method_fields import body_bytes
+from ..support import trace_hooks
 from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
 from ..transport.property_records import to_field_table
 from .async_message import IncomingMessage, SettledIncomingMessage
@@ -657,6 +658,8 @@ class Channel:
         """
         if not callable(callback):
             raise TypeError(f"callback must be callable, got {callback!r}")
+        if trace_hooks.tracer is not None:
+            callback = trace_hooks.tracer.trace_callback(callback)
         backlog = self._new_backlog()
         handler = ConsumerCallback(callback, limit, backlog)
         tag = await self._start_consumer(

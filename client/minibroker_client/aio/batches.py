@@ -7,13 +7,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias
 
 from ..exceptions import PublisherBlocked, PublisherRefused
 from ..lifecycle.publishes import MandatoryPublishes, PublishTracker, nack_error
 from ..lifecycle.steps import ChannelIO, MaybeAwaitable
 from ..message import returned_error
 from .shells.base import Shell
+
+Headers: TypeAlias = Mapping[str, Any] | None
 
 
 @dataclass(slots=True, eq=False)
@@ -39,31 +41,26 @@ class _Attempt:
 class BatchPublisher:
     """A publisher to one destination, on a transport channel in confirm mode.
 
-    No other task may use the channel meanwhile. `headers` are added to each message's own.
+    No other task may use the channel meanwhile.
     """
 
     def __init__(
-        self,
-        shell: Shell[Any],
-        raw: ChannelIO,
-        exchange: str,
-        routing_key: str,
-        mandatory: bool,
-        headers: Mapping[str, Any] | None,
+        self, shell: Shell[Any], raw: ChannelIO, exchange: str, routing_key: str, mandatory: bool
     ) -> None:
-        self.exchange, self.routing_key, self.headers = exchange, routing_key, headers
+        self._exchange, self._routing_key = exchange, routing_key
         self._shell, self._raw, self._mandatory = shell, raw, mandatory
         self._publishes = PublishTracker.of(raw)
 
-    async def publish(self, messages: Sequence[TrackedMessage]) -> None:
+    async def publish(self, messages: Sequence[TrackedMessage], headers: Headers) -> None:
         """Publish messages and wait for their confirms, even while publishers are blocked.
 
-        Raises the first error, after recording all the outcomes that the broker still reports.
+        `headers` are added to each message's own. Raises the first error, after recording all the
+        outcomes that the broker still reports.
         """
         while messages:
             await self._shell.ready(None, True)
             try:
-                await self._publish_until_blocked(messages)
+                await self._publish_until_blocked(messages, headers)
                 return
             except PublisherRefused:
                 raise
@@ -71,12 +68,14 @@ class BatchPublisher:
                 messages = [each for each in messages if each.state != "confirmed"]
                 await self._shell.wait_for_disk(inf)
 
-    async def _publish_until_blocked(self, messages: Sequence[TrackedMessage]) -> None:
+    async def _publish_until_blocked(
+        self, messages: Sequence[TrackedMessage], headers: Headers
+    ) -> None:
         attempts: list[_Attempt] = []
         try:
             try:
                 for message in messages:
-                    self._start(message, attempts)
+                    self._start(message, headers, attempts)
                 for attempt in attempts:
                     if isinstance(attempt.number, asyncio.Future):
                         attempt.number = await attempt.number
@@ -95,11 +94,11 @@ class BatchPublisher:
                 if attempt.expected is not None:
                     self._publishes.finish(attempt.expected, confirmed=False)
 
-    def _start(self, message: TrackedMessage, attempts: list[_Attempt]) -> None:
+    def _start(self, message: TrackedMessage, headers: Headers, attempts: list[_Attempt]) -> None:
         raw, properties = self._raw, message.properties
-        if self.headers:
-            properties = properties | {"headers": {**(properties["headers"] or {}), **self.headers}}
-        content = self.exchange, self.routing_key, message.body, raw.properties(properties)
+        if headers:
+            properties = properties | {"headers": {**(properties["headers"] or {}), **headers}}
+        content = self._exchange, self._routing_key, message.body, raw.properties(properties)
         expected = self._publishes.expect_return(*content) if self._mandatory else None
         before, message.state = message.state, "unknown"
         attempts.append(attempt := _Attempt(message, before == "unknown", expected))
@@ -131,4 +130,4 @@ class BatchPublisher:
         if returned is not None:
             return returned_error(returned)
         reason = self._publishes.reason_for(number)
-        return nack_error(self.exchange, self.routing_key, number, reason)
+        return nack_error(self._exchange, self._routing_key, number, reason)

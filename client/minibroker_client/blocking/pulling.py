@@ -74,7 +74,7 @@ class Puller:
         self._ignores_prefetch = has_delivery_limit(queue.queue_arguments)
         self._channel = consumer.channel
         self._auto_ack = False
-        self._receive = consumer._pull_receiver(False)
+        self._receive = consumer._receiver(False)
 
     def pull(self, no_ack: bool, timeout: float | None) -> ReceivedMessage | None:  # noqa: C901 -- the hot path
         """Return the next message, waiting up to `timeout` seconds for one.
@@ -147,7 +147,7 @@ class Puller:
         auto_ack = no_ack and channel._transactional
         if channel is not self._channel or auto_ack != self._auto_ack:
             self._channel, self._auto_ack = channel, auto_ack
-            self._receive = self._consumer._pull_receiver(auto_ack)
+            self._receive = self._consumer._receiver(auto_ack)
         return channel
 
     def _is_handled_by_draining(self) -> bool:

@@ -28,6 +28,8 @@ from ...lifecycle.publishes import nack_error
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...protocol.deadlines import REPLY_GRACE, ReplyDeadline
+from ...support import trace_hooks
+from ...support.trace_hooks import Tracer
 from ...transport import get_transport
 from ...transport.base import Address, Connection, Listener, Returned, TransportChannel
 from ..dialects.data_directory import DirectoryDialect
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from ...transport.socket_connection import SocketConnection
 
 ConnectionT = TypeVar("ConnectionT", bound=Connection)
+Publish: TypeAlias = Callable[[str, JobMessage, float], bool]
 Reply: TypeAlias = "SimpleQueue[bool | Exception]"
 LEFT_TO_THE_LOOP: tuple[type[Exception], ...] = PublisherBlocked, *TEMPORARY_ERRORS
 """The errors after which the event loop must wait or reconnect."""
@@ -69,10 +72,12 @@ class DirectSender(ABC, Generic[ConnectionT]):
     def try_send(self, outgoing: Outgoing, message: JobMessage) -> bool:
         """Send a message, or return `False` if the event loop must declare, wait or reconnect."""
         timeout = min(inf if outgoing.timeout is None else outgoing.timeout, threading.TIMEOUT_MAX)
+        tracer = trace_hooks.tracer
+        publish = self._publish if tracer is None else partial(self._publish_traced, tracer)
         if self._connection.closed or not self._turn.acquire(False):
             return False  # the loop lets concurrent sends share a sync
         try:
-            return self._send(outgoing.queue, message, timeout)
+            return self._send(publish, outgoing.queue, message, timeout)
         except LEFT_TO_THE_LOOP as error:
             if raised_by_signal_handler(error):
                 raise
@@ -85,23 +90,32 @@ class DirectSender(ABC, Generic[ConnectionT]):
         finally:
             self._turn.release()
 
-    def _publish(self, queue: str, properties: dict[str, Any], body: bytes, timeout: float) -> bool:
-        """Publish, and return whether the message has reached a queue. Tracing wraps this."""
+    def _publish_traced(
+        self, tracer: Tracer, queue: str, message: JobMessage, timeout: float
+    ) -> bool:
+        properties = message.properties
+        with tracer.publishing("", queue, [properties], properties["headers"]) as headers:
+            traced = replace(message, properties=properties | {"headers": headers})
+            return self._publish(queue, traced, timeout)
+
+    def _publish(self, queue: str, message: JobMessage, timeout: float) -> bool:
+        """Publish, and return whether the message has reached a queue."""
         deadline, channel = monotonic() + timeout, self._channel
         if channel.closed:  # the broker has rejected an earlier message
             channel = self._channel = self._open_channel(timeout)
         self._returned.clear()
-        number = channel.publish("", queue, body, channel.properties(properties), True, timeout)
+        properties = channel.properties(message.properties)
+        number = channel.publish("", queue, message.body, properties, True, timeout)
         if not self._confirmed(channel, number, deadline):
             raise nack_error("", queue, number)
         # An earlier message, whose send has timed out, may be returned late.
-        return not self._returned or (queue, properties["message_id"]) not in {
+        return not self._returned or (queue, message.message_id) not in {
             (each.routing_key, each.properties.message_id) for each, _, _ in self._returned
         }
 
     @abstractmethod
-    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
-        """Call `_publish` in the appropriate thread."""
+    def _send(self, publish: Publish, queue: str, message: JobMessage, timeout: float) -> bool:
+        """Call `publish` in the appropriate thread."""
 
     @abstractmethod
     def _timeout_reason(self) -> str: ...
@@ -120,9 +134,9 @@ class SocketSender(DirectSender["SocketConnection"]):
 
     _connection: SocketConnection
 
-    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
+    def _send(self, publish: Publish, queue: str, message: JobMessage, timeout: float) -> bool:
         try:
-            return self._publish(queue, message.properties, message.body, timeout)
+            return publish(queue, message, timeout)
         except PublisherBlocked:  # it has waited for the whole timeout
             raise TimeoutError from None
         finally:
@@ -163,13 +177,13 @@ class InProcessSender(DirectSender["MemoryConnection"]):
             raise
         super().__init__(connection)
 
-    def _send(self, queue: str, message: JobMessage, timeout: float) -> bool:
+    def _send(self, publish: Publish, queue: str, message: JobMessage, timeout: float) -> bool:
         reply: Reply = new_queue()
         self._reply = reply
         if self._is_busy or self._flow_control.blocked or self._connection.closed:
             return False
-        job = queue, message.properties, message.body, 0  # a blocked publish is left to the loop
-        self._requests.put((partial(copy_context().run, self._publish, *job), reply))
+        job = queue, message, 0  # a blocked publish is left to the loop
+        self._requests.put((partial(copy_context().run, publish, *job), reply))
         try:
             result = reply.get(timeout=timeout)
         except Empty:

@@ -1,0 +1,53 @@
+"""The hooks through which consumers, workers and job clients report to `minibroker_client.tracing`.
+
+A hook's caller first tests `trace_hooks.tracer`, so a program without tracing makes no extra call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Protocol, TypeAlias
+
+Receiver: TypeAlias = Callable[[Any], None]
+"""The function that a transport calls with each delivery."""
+
+
+class Tracer(Protocol):
+    """The receiver of the hooks."""
+
+    def publishing(
+        self,
+        exchange: str,
+        routing_key: str,
+        properties: Sequence[Mapping[str, Any]],
+        headers: Mapping[str, Any] | None,
+    ) -> AbstractContextManager[dict[str, Any]]:
+        """Trace the publish of jobs, given each one's properties. Every send path must use this.
+
+        The context yields the headers to send instead of `headers`.
+        """
+
+    def processing(self, message: Any, queue: str) -> AbstractContextManager[object]:
+        """Trace a job, from the start of its handler to its ack."""
+
+    def on_failure(self, name: str, error: BaseException) -> None:
+        """Record that the current job has failed, and is being retried or dead-lettered."""
+
+    def on_received(self, message: Any) -> None:
+        """Record that the application has read a prefetched message."""
+
+    def trace_receiver(self, receive: Receiver, channel: Any) -> Receiver:
+        """Wrap the function that passes a blocking consumer's deliveries to its callbacks."""
+
+    def trace_callback(self, callback: Callable[[Any], object]) -> Callable[[Any], object]:
+        """Wrap an asyncio consumer's callback, which may return an awaitable."""
+
+
+class Untraced(partial[object]):
+    """A consumer callback that `trace_callback` skips, because it only queues the message."""
+
+
+tracer: Tracer | None = None
+"""The process's tracer, or `None` while tracing is off."""
