@@ -355,6 +355,11 @@ def profile_for_version(text: str) -> Profile:
     return next(newer, series[-1])
 
 
+def parse_profile(text: str) -> Profile:
+    """Return the profile for a value of `--profile`: a name, a version or an image tag."""
+    return PROFILES.get(text) or profile_for_version(text)
+
+
 def profile_option_for(text: str) -> str:
     """Return the value of `--profile` for a version or image tag. Raises `ValueError`."""
     profile = profile_for_version(text)

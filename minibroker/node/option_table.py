@@ -12,7 +12,7 @@ from ..common.text_values import BOOLEANS, parse_size, split_commas
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
-from ..model.profile import DEFAULT, PROFILES, Profile, profile_for_version
+from ..model.profile import DEFAULT, PROFILES, parse_profile
 from ..model.users import GUEST
 from ..server.settings import (
     MECHANISMS,
@@ -84,10 +84,6 @@ def _some_of(*choices: str) -> Callable[[str], tuple[str, ...]]:
         return found
 
     return parse
-
-
-def _profile(text: str) -> Profile:
-    return PROFILES.get(text) or profile_for_version(text)
 
 
 def _size_or_off(text: str) -> int | None:
@@ -250,7 +246,7 @@ OPTIONS = (
            "has less free space than this"),
     Option("drop-oldest", _non_empty, "QUEUE", "with --disk-limit: drop this queue's oldest "
            "messages instead of blocking publishers; repeatable", repeatable=True),
-    Option("profile", _profile, "NAME", "RabbitMQ version to emulate: " + ", ".join(PROFILES)
+    Option("profile", parse_profile, "NAME", "RabbitMQ version to emulate: " + ", ".join(PROFILES)
            + "; a version or image tag, such as 3.12-management, selects the closest", DEFAULT),
     Option("floating-image", _non_empty, "IMAGE", "the image without a fixed version that the "
            "broker replaces; warn about what the newest profile would reject"),

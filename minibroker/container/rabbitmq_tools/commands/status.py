@@ -7,7 +7,7 @@ import platform
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ....model.profile import DEFAULT, PROFILES, profile_for_version
+from ....model.profile import DEFAULT, parse_profile
 from ....node.plugins import with_dependencies
 from ....server.protocols import PROTOCOLS
 from ....version import __version__
@@ -31,8 +31,7 @@ def rabbitmq_version(context: Context) -> str:
     try:
         return str(context.node.description["version"])
     except NodeDown:
-        name = os.environ.get("MINIBROKER_PROFILE") or DEFAULT
-        return (PROFILES.get(name) or profile_for_version(name)).version
+        return parse_profile(os.environ.get("MINIBROKER_PROFILE") or DEFAULT).version
 
 
 def listeners_of(context: Context) -> list[dict[str, Any]]:
