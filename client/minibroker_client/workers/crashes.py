@@ -111,7 +111,7 @@ class CrashRecords:
         """Return the evidence against a redelivered job. If there is none, record its start."""
         if self._is_foreign or (self._budget <= 0 and not self._suspected):
             return None
-        run = Run(_fingerprint(job.message), is_alone=is_alone)
+        run = Run(_fingerprint(job), is_alone=is_alone)
         if self._budget <= 0 and run.fingerprint not in self._suspected:
             return None
         self._budget -= 1
@@ -318,12 +318,13 @@ def _keep_highest_count(record: IncomingMessage, runs: Iterable[Run]) -> Incomin
     return record
 
 
-def _fingerprint(message: IncomingMessage) -> str:
-    """Identify a message, which need not have an ID."""
+def _fingerprint(job: Job) -> str:
+    """Identify a job's message, which need not have an ID."""
+    message = job.message
     headers = sorted(application_headers(message.headers).items())
     fields = message.message_id, message.correlation_id, message.original_routing_key, headers
     digest = blake2b(ascii(fields).encode(), digest_size=16)
-    digest.update(message._delivery.message.body)
+    digest.update(job.delivery.message.body)
     return digest.hexdigest()
 
 

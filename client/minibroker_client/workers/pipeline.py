@@ -71,7 +71,7 @@ class Pipeline:
             step = self.steps[job.handler.queue]
             step.is_last = not output.routing_keys
             fed = [*filter(None, map(self.steps.get, output.routing_keys))]
-            size = len(job.message._delivery.message.body)
+            size = len(job.delivery.message.body)
             step.is_growing = bool(fed) and output.published_bytes > size
             if step.is_growing:
                 step.later_steps.update(each for each in fed if not _leads_to(each, step))

@@ -56,7 +56,8 @@ class MessageCopy:
     @classmethod
     def of(cls, message: IncomingMessage) -> Self:
         """Copy the data of a message from any transport."""
-        sent = message._delivery.message
+        original = message._delivery
+        sent = original.message
         published = SimpleNamespace(
             exchange=message.exchange,
             routing_key=message.routing_key,
