@@ -23,7 +23,7 @@ NO_GENERATORS = (
 )
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, kw_only=True)
 class Handler:
     """A function that is registered for a queue."""
 
