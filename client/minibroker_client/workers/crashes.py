@@ -159,8 +159,8 @@ class CrashRecords:
             self.end(job, crashed=run.record is None)  # a waiting suspect keeps its evidence
             job.session.dialect.store_deliveries()
 
-    async def on_consumer_lost(self, session: Session) -> None:
-        """Leave the records of the lost jobs as evidence, but retract them after an outage."""
+    async def before_consuming(self, session: Session) -> None:
+        """Leave a lost consumer's records as evidence, but retract them after an outage."""
         self._budget = self._full_budget
         for job in list(self._runs):
             self.end(job, crashed=True)
