@@ -50,6 +50,7 @@ class IncomingMessage(ReceivedMessage):
 
     if TYPE_CHECKING:
         channel: Channel  # type: ignore[assignment]  # the asyncio channel has the same methods
+        delivery_tag: int
 
     @property
     def exchange(self) -> str:

@@ -181,9 +181,11 @@ class Shell(ConnectionIO, Protocol[C]):
 
     def abort(self) -> None:
         """Close the socket, if there is one, without waiting for the broker."""
+        return
 
     def abort_as_silent(self, reason: str) -> None:
         """End the connection to a broker that has stopped responding, if it has a socket."""
+        return
 
     async def close(self) -> None:
         """Close the connection, after sending any pending publishes."""
