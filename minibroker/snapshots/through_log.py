@@ -15,6 +15,7 @@ from ..model.message import Message, copy_message
 from ..model.queues import QuorumQueue
 from ..model.queues.listing import ready_entries
 from ..model.vhost import VHost
+from ..storage.segments.filesystem import File, FileSystem
 from .from_broker import take
 from .images import Snapshot
 from .to_broker import apply, fill
@@ -77,7 +78,7 @@ def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
             originals[entry.message] = originals[message]  # storage may have made a copy
 
 
-class MemoryFile:
+class MemoryFile(File):
     """An in-memory file. Reopening it returns the same object."""
 
     def __init__(self) -> None:
@@ -103,7 +104,7 @@ class MemoryFile:
         """Do nothing; the contents stay available."""
 
 
-class MemoryFiles:
+class MemoryFiles(FileSystem):
     """An in-memory `FileSystem`."""
 
     def __init__(self) -> None:

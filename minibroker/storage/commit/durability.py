@@ -12,7 +12,7 @@ import weakref
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
-from typing import Any
+from typing import Any, cast
 
 from ...errors import InternalError, LogError
 from ...jobs.names import OTHER
@@ -26,7 +26,7 @@ from ..journal.log_clock import LogClock
 from ..journal.opening import OpenedLog, open_storage
 from ..journal.restore import inconsistency_as_corruption, restore
 from ..journal.snapshots import Chunk, Chunks, open_segments
-from ..segments.filesystem import FileSystem
+from ..segments.filesystem import FileSystem, WithDefaults
 from ..segments.locked import DirectoryGone, LockedDirectory, lock_directory
 from ..segments.reserve import DISK_FULL_ERRNOS, RESERVE_FILE
 from .committer import COMPRESSION_THRESHOLD, Committer
@@ -77,7 +77,7 @@ class Durability:
                 on_failure.push(self._directory)
                 files = lock_directory(data, self._directory)
             else:
-                files = data
+                files = cast("FileSystem", WithDefaults(data))
             storage = _open_log(files)
             on_failure.callback(storage.log.close)
             with inconsistency_as_corruption():
@@ -184,8 +184,7 @@ class Durability:
     def is_in_place(self) -> bool:
         """Return `False` if the data directory has been deleted, moved or replaced. Thread-safe."""
         try:
-            if isinstance(self._files, LockedDirectory):
-                self._files.verify()
+            self._files.verify()
         except OSError:
             return False
         return True

@@ -13,13 +13,13 @@ from threading import Lock
 from typing import IO
 
 from ..journal.checkpoint import is_checkpoint
-from ..segments.filesystem import CHUNK_SIZE, File
+from ..segments.filesystem import CHUNK_SIZE, File, FileSystem
 from ..segments.lock import lock_read_only
 from ..segments.segment import is_segment
 from ..segments.windows import disk_file_system
 
 
-class ScratchCopy:
+class ScratchCopy(FileSystem):
     """A `FileSystem` that starts with a closed directory's log, and whose changes are discarded.
 
     The directory's lock is only tested, so that an application can start while the copy is in use.
@@ -88,7 +88,7 @@ def _versions(directory: Path) -> dict[str, tuple[int, int]]:
     return {each.name: ((found := each.stat()).st_size, found.st_mtime_ns) for each in paths}
 
 
-class _ScratchFile:
+class _ScratchFile(File):
     """A `File` that reads its original until the first change, and then a temporary file."""
 
     def __init__(self, cleanup: ExitStack, size: int, original: File | None) -> None:

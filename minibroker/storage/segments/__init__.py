@@ -1,6 +1,6 @@
 """An append-only log of byte records, stored as segment files in one directory.
 
-- `filesystem` defines the five operations through which all file access goes.
+- `filesystem` defines the interface through which all file access goes.
 - `record`, `frame` and `segment` define the formats, which docs/reference/log-format.md specifies.
 - `checksums` makes the checksums of large bodies cheaper.
 - `log` appends and reads records, and `recovery` opens an existing log.

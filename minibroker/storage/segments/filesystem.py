@@ -1,4 +1,4 @@
-"""File access for one directory, through a five-method interface that tests can make fail.
+"""File access for one directory, through a small interface that tests can make fail.
 
 All names are plain file names within that directory.
 """
@@ -8,10 +8,11 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol, cast
 
 from ...common.userfiles import absolute_path
 from .ownership import adopt_directory_owner, no_follow_flag
@@ -41,6 +42,8 @@ _FULL_FSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 class File(Protocol):
     """An open file. Offsets and sizes are in bytes. Every method may raise `OSError`."""
 
+    __slots__ = ()
+
     def read(self, offset: int, size: int) -> bytes:
         """Read `size` bytes at `offset`. The result is shorter only at the end of the file."""
         ...
@@ -62,6 +65,20 @@ class File(Protocol):
     def close(self) -> None:
         """Close the file. Closing it again has no effect."""
         ...
+
+    def write_gathered(self, offset: int, pieces: Sequence[bytes]) -> int:
+        """Write the start of `pieces` at `offset`, and return the number of bytes written.
+
+        By default nothing is written, so `write_pieces` writes each piece separately.
+        """
+        return 0
+
+    def occupy(self, size: int) -> None:
+        """Resize the file so that it takes up `size` bytes of the disk, with any content.
+
+        The default is `resize`, which may leave the file sparse.
+        """
+        self.resize(size)
 
 
 class FileSystem(Protocol):
@@ -90,18 +107,54 @@ class FileSystem(Protocol):
         """Delete a file, if it exists."""
         ...
 
+    def free(self) -> int | None:
+        """Return the free disk space in bytes, or `None` if it is unknown, as by default."""
+        return None
+
+    def verify(self) -> None:
+        """Raise `OSError` if the directory has been deleted or replaced; by default, never."""
+        return
+
+
+_DEFAULTS: dict[str, Callable[..., object]] = {
+    each.__name__: each
+    for each in (File.write_gathered, File.occupy, FileSystem.free, FileSystem.verify)
+}
+
+
+class WithDefaults:
+    """A file system that was passed to `Broker`, or one of its files, with all optional methods.
+
+    Such an object need not inherit from `FileSystem` or `File`.
+    """
+
+    def __init__(self, wrapped: FileSystem | File) -> None:
+        self._wrapped: Any = wrapped
+
+    def __getattr__(self, name: str) -> Any:
+        if name in _DEFAULTS and not hasattr(self._wrapped, name):
+            return partial(_DEFAULTS[name], self._wrapped)
+        return getattr(self._wrapped, name)
+
+    def open(self, name: str) -> File:
+        """Open an existing file for reading and writing."""
+        return cast("File", WithDefaults(self._wrapped.open(name)))
+
+    def create(self, name: str) -> File:
+        """Create and open an empty file, replacing any file with the same name."""
+        return cast("File", WithDefaults(self._wrapped.create(name)))
+
 
 def write_pieces(file: File, offset: int, pieces: Sequence[bytes]) -> None:
     """Write byte strings one after the other at `offset`, without joining them."""
-    write_gathered = getattr(file, "write_gathered", None)
-    written = offset + (write_gathered(offset, pieces) if write_gathered else 0)
+    written = offset + file.write_gathered(offset, pieces)
     for piece in pieces:
         if offset + len(piece) > written:
             file.write(offset, piece)
         offset += len(piece)
 
 
-class DiskFile:
+class DiskFile(File):
     """A `File` that is backed by an operating system file descriptor."""
 
     __slots__ = ("_descriptor", "name")
@@ -162,7 +215,7 @@ class DiskFile:
             os.close(descriptor)
 
 
-class DiskFileSystem:
+class DiskFileSystem(FileSystem):
     """A `FileSystem` for a directory on disk. The directory is created if it does not exist."""
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from operator import attrgetter
 
@@ -157,7 +157,7 @@ class Log:
         self._rolled = False
         """Whether the last segment is finished, so that the next frame starts a new one."""
         self._readers = OpenFileCache(files)
-        self._verify_directory: Callable[[], None] | None = getattr(files, "verify", None)
+        self._verify_directory = files.verify  # A `FilesWithReserve` replaces `self.files` later.
 
     # -- Writing
 
@@ -226,8 +226,7 @@ class Log:
     def verify_directory(self) -> None:
         """Raise `OSError`, like a failed write, if the directory has been deleted or replaced."""
         try:
-            if self._verify_directory is not None:
-                self._verify_directory()
+            self._verify_directory()
         except OSError:
             self.broken = True
             raise

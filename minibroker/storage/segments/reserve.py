@@ -60,12 +60,11 @@ class DiskReserve:
         return self.files.create(RESERVE_FILE)
 
     def _resize(self, file: File) -> None:
-        occupy = getattr(file, "occupy", file.resize)  # `resize` may leave the file sparse.
         # Quotas and root's own blocks make the reported free space unreliable, so search for it.
         size, step = self.size, 1 << abs(self.size - self.held).bit_length()
         while True:
             try:
-                occupy(size)
+                file.occupy(size)
                 self.held = size
             except OSError as error:
                 self.error = error
@@ -107,7 +106,7 @@ class DiskReserve:
             self.files.delete(RESERVE_FILE)
 
 
-class FilesWithReserve:
+class FilesWithReserve(FileSystem):
     """A `FileSystem` whose writes draw on a reserve when the disk is full."""
 
     def __init__(self, reserve: DiskReserve) -> None:
@@ -142,7 +141,7 @@ class FilesWithReserve:
         self._reserve.take_back()
 
 
-class _FileWithReserve:
+class _FileWithReserve(File):
     __slots__ = ("_file", "_reserve")
 
     def __init__(self, file: File, reserve: DiskReserve) -> None:

@@ -42,13 +42,9 @@ class Sizes:
 
 
 def free_space(files: FileSystem) -> int | None:
-    """Return the free disk space in bytes, or `None` if it is unknown.
-
-    A file system reports it through an optional `free` method, which returns a number or `None`.
-    """
-    free = getattr(files, "free", None)
+    """Return the free disk space in bytes, or `None` if it is unknown."""
     try:
-        return None if free is None else free()
+        return files.free()
     except OSError:
         return None
 

@@ -14,7 +14,7 @@ from itertools import count
 from threading import Lock, RLock
 from typing import TypeVar
 
-from .filesystem import TEMP_SUFFIX, DiskFileSystem
+from .filesystem import TEMP_SUFFIX, DiskFileSystem, File
 
 Result = TypeVar("Result")
 
@@ -34,7 +34,7 @@ def disk_file_system(directory: str | bytes | os.PathLike[str]) -> DiskFileSyste
     return (WindowsFileSystem if os.name == "nt" else DiskFileSystem)(directory)
 
 
-class WindowsFile:
+class WindowsFile(File):
     """A `File` that can be renamed or deleted while it is open. Thread-safe."""
 
     __slots__ = ("_descriptor", "_files", "_lock", "_sync_descriptor", "_sync_lock", "name", "path")

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -72,6 +73,42 @@ def test_directory_is_created_and_may_be_a_string(tmp_path: Path, clock: ManualC
     assert (path / "lock").exists()
     with Broker(data=path, clock=clock) as broker:
         assert "q" in broker.vhosts["/"].queues
+
+
+def with_required_methods(files, **optional):
+    """Return a file system that inherits nothing, and has only the given optional methods."""
+
+    def plain(file):
+        names = "read", "write", "sync", "resize", "close"
+        return SimpleNamespace(**{name: getattr(file, name) for name in names})
+
+    return SimpleNamespace(
+        list=files.list,
+        open=lambda name: plain(files.open(name)),
+        create=lambda name: plain(files.create(name)),
+        rename=files.rename,
+        delete=files.delete,
+        **optional,
+    )
+
+
+def test_file_system_needs_only_the_required_methods(clock: ManualClock) -> None:
+    data, large = with_required_methods(FaultyFiles()), os.urandom(1 << 20)
+    with Broker(clock=clock, data=data) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        channel.publish("", "q", large, PERSISTENT)
+        broker.sync()
+        assert broker.directory_is_in_place()
+        assert data.list()["reserve"] > 0
+    with Broker(clock=clock, data=data) as broker:
+        assert broker.connect().channel().get("q").entry.message.body == large
+
+
+def test_optional_method_of_a_file_system_replaces_the_default(clock: ManualClock) -> None:
+    data = with_required_methods(FaultyFiles(), free=lambda: 1 << 20)
+    with Broker(clock=clock, data=data):
+        assert data.list()["reserve"] < 1 << 20
 
 
 def test_a_directory_has_one_broker_at_a_time(tmp_path: Path, clock: ManualClock) -> None:

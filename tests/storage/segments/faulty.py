@@ -19,6 +19,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING
 
+from minibroker.storage.segments.filesystem import File, FileSystem
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
@@ -154,7 +156,7 @@ def _mix(left: bytearray, complete: bytearray, piece: int, random: Random) -> No
     Change(size, None).apply(left)
 
 
-class FaultyFile:
+class FaultyFile(File):
     """A simulated storage `File`. It remains usable after the file is deleted."""
 
     def __init__(self, files: FaultyFiles, name: str, inode: Inode) -> None:
@@ -213,7 +215,7 @@ class FaultyFile:
             raise ValueError(f"{self.name} is closed")
 
 
-class FaultyFiles:
+class FaultyFiles(FileSystem):
     """A simulated `FileSystem` for `minibroker.storage.segments`."""
 
     def __init__(

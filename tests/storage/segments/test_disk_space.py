@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
+from minibroker.storage.segments.filesystem import FileSystem
 from minibroker.storage.segments.log import SEGMENT_SIZE
 from minibroker.storage.segments.reserve import RESERVE_FILE, DiskReserve
 from minibroker.storage.segments.space import Sizes, capacity_of
@@ -47,13 +48,13 @@ def test_failure_to_query_free_space_is_tolerated() -> None:
 
 
 def test_file_system_need_not_report_free_space() -> None:
-    class MinimalFileSystem:
+    class MinimalFileSystem(FileSystem):
         """A file system with only the required methods."""
 
         def list(self) -> dict[str, int]:
             return {}
 
-    assert capacity_of(MinimalFileSystem()) is None  # type: ignore[arg-type]  # nothing else is called
+    assert capacity_of(MinimalFileSystem()) is None  # type: ignore[abstract]  # nothing else is called
 
 
 # -- the reserve
