@@ -9,11 +9,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
 from ..errors import AccessRefused
 from .profile import Profile, get_profile, with_profile_hint
+
+if TYPE_CHECKING:
+    from .exchanges import Exchange
 
 Verb: TypeAlias = Literal["configure", "write", "read"]
 ResourceKind: TypeAlias = Literal["queue", "exchange"]
@@ -239,6 +242,15 @@ class Access:
             raise self._access_refused(verb, f"topic '{routing_key}' in exchange '{exchange}'")
         if len(routing_key) <= MAX_CACHED_KEY:
             self._cache_allowed("topic", verb, exchange, routing_key)
+
+    def check_routing_keys(self, exchange: Exchange, key: str, copies: Iterable[str] = ()) -> None:
+        """Raise `AccessRefused` unless the topic permissions allow publishing to an exchange.
+
+        `copies` are the keys in the `CC` and `BCC` headers.
+        """
+        if self.restricted and exchange.type == "topic":
+            for each in (key, *copies):
+                self.check_topic("write", exchange.name, each)
 
     def allows(self, verb: Verb, name: str, kind: ResourceKind = "queue") -> bool:
         """Return whether the user has the permission `verb` on a queue or exchange."""

@@ -66,13 +66,12 @@ def _plan_routed(vhost: VHost, message: Message, access: Access) -> PlannedMove 
     exchange = vhost.exchanges.get(message.exchange)
     if exchange is None:
         return f"exchange '{message.exchange}' does not exist"
-    if access.restricted and exchange.type == "topic":  # the same rule as in `validate_publish`
-        copies = () if vhost.profile.sender_checked_first else message.extra_keys
-        try:
-            for key in (message.routing_key, *copies):
-                access.check_topic("write", exchange.name, key)
-        except AccessRefused as error:
-            return str(error)
+    # As in `validate_publish`, a profile that checks the sender first ignores the copies.
+    copies = () if vhost.profile.sender_checked_first else message.extra_keys
+    try:
+        access.check_routing_keys(exchange, message.routing_key, copies)
+    except AccessRefused as error:
+        return str(error)
     route = vhost.router.plan(exchange, message)
     for queue in route.queues:
         if not queue.verdict(len(message.body)).accepts:

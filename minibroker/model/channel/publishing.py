@@ -354,11 +354,11 @@ def validate_publish(
     """Validate a publish and return its message. Raises `AMQPError` if it is not allowed."""
     check_name("routing key", routing_key)
     check_size(len(body), channel.max_message_size, channel.vhost.profile)
-    channel.connection.access.check("write", "exchange", exchange)
+    access, profile = channel.connection.access, channel.vhost.profile
+    access.check("write", "exchange", exchange)
     channel.vhost.declarations.check_publishable(exchange)
-    profile = channel.vhost.profile
     if profile.sender_checked_first:
-        _check_topic(channel, exchange, routing_key)
+        access.check_routing_keys(channel.exchanges[exchange], routing_key)
     if type(properties) is not EncodedProperties and properties.reply_to == PSEUDO_QUEUE:
         if channel._reply_queue is None:
             raise PreconditionFailed("fast reply consumer does not exist")
@@ -367,7 +367,7 @@ def validate_publish(
         _check_user(channel, properties)
     message = build_message(exchange, routing_key, properties, body)
     if not profile.sender_checked_first:
-        _check_topic(channel, exchange, routing_key, message.extra_keys)
+        access.check_routing_keys(channel.exchanges[exchange], routing_key, message.extra_keys)
         _check_user(channel, properties)
     mode = properties.delivery_mode
     if mode not in USUAL_MODES and not profile.delivery_mode_above_2:
@@ -376,13 +376,6 @@ def validate_publish(
             lambda other: other.delivery_mode_above_2,
         )
     return message
-
-
-def _check_topic(channel: Channel, exchange: str, key: str, copies: tuple[str, ...] = ()) -> None:
-    access = channel.connection.access
-    if access.restricted and channel.exchanges[exchange].type == "topic":
-        for each in (key, *copies):
-            access.check_topic("write", exchange, each)
 
 
 def _check_user(channel: Channel, properties: Properties) -> None:
