@@ -160,7 +160,7 @@ def _set_global_prefetch(self: Channel, limit: int | None) -> None:
     for queue in {
         consumer.queue for consumer in self.consumers.values() if consumer.uses_global_prefetch
     }:
-        queue.on_global_prefetch_change()
+        queue.on_shared_limit_change()
     for consumer in self.consumers.values():
         if not self._can_deliver_to(consumer):
             consumer.queue.consumers.pause(consumer)
@@ -172,7 +172,7 @@ def _join_connection_prefetch(self: Channel, shared: ConnectionPrefetch) -> None
     for entry in self._unacked_entries():
         shared.on_deliver(entry)
     for queue in {consumer.queue for consumer in self.consumers.values()}:
-        queue.on_global_prefetch_change()
+        queue.on_shared_limit_change()
 
 
 def _can_deliver_to(self: Channel, consumer: Consumer) -> bool:

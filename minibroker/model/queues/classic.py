@@ -40,7 +40,7 @@ class Queue(BaseQueue):
         "deferred",
         "dispatches_in_batches",
         "fast_path",
-        "has_global_prefetch",
+        "has_shared_limit",
         "head_timer",
         "is_awaited",
         "is_plain",
@@ -79,12 +79,12 @@ class Queue(BaseQueue):
         """Whether `push` may use the fast path, because no limit or deferred work applies."""
         self.is_plain = False
         """Whether a message without its own TTL gets a plain `Entry`."""
-        self.has_global_prefetch = False
+        self.has_shared_limit = False
         """Whether the limit of a consumer's channel or connection is checked before delivery."""
         self.is_awaited = False
         """Whether held dead letters wait for room here. They get it before any publisher."""
         self.dispatches_in_batches = False
-        """Whether `has_global_prefetch` or `is_awaited` is set, as one test for the hot path."""
+        """Whether `has_shared_limit` or `is_awaited` is set, as one test for the hot path."""
         self.deferred: DeferredWork | None = None
         """Deferred work at the head. While it is pending, consumers may wait despite
         ready entries.
@@ -103,9 +103,9 @@ class Queue(BaseQueue):
         settings = self.settings
         tracks_bytes = settings.max_length_bytes is not None
         limited = settings.max_length is not None or tracks_bytes
-        self.fast_path = not (limited or self.deferred is not None or self.has_global_prefetch)
+        self.fast_path = not (limited or self.deferred is not None or self.has_shared_limit)
         self.is_plain = settings.message_ttl is None and self.kind == "classic"
-        self.dispatches_in_batches = self.has_global_prefetch or self.is_awaited
+        self.dispatches_in_batches = self.has_shared_limit or self.is_awaited
         if tracks_bytes and not self.tracks_bytes:
             try:
                 self.ready_bytes = self._count_ready_bytes()
@@ -296,9 +296,7 @@ class Queue(BaseQueue):
         expired: list[Entry] = []
         try:
             while self.waiting and budget:
-                is_blocked = (
-                    self.has_global_prefetch and self.ready and self._next_consumer_blocked()
-                )
+                is_blocked = self.has_shared_limit and self.ready and self._next_consumer_blocked()
                 if is_blocked or (entry := self._take()) is None:
                     break
                 budget -= 1
@@ -325,7 +323,7 @@ class Queue(BaseQueue):
 
     def _next_consumer_blocked(self) -> bool:
         """Return whether the limits of channels or connections keep the next entry in the queue."""
-        if not self.has_global_prefetch:
+        if not self.has_shared_limit:
             return False
         while self.waiting:
             consumer = self.waiting[0]
@@ -334,10 +332,10 @@ class Queue(BaseQueue):
                 return consumer.channel.global_prefetch.block_if_reached(consumer)
         return True
 
-    def on_global_prefetch_change(self) -> None:
+    def on_shared_limit_change(self) -> None:
         """Recompute whether any consumer is under the limit of its channel or connection."""
         consumers = self.consumers.all
-        self.has_global_prefetch = any(each.channel._has_shared_limit for each in consumers)
+        self.has_shared_limit = any(each.channel._has_shared_limit for each in consumers)
         self._update_fast_path()
 
     def _must_check_head(self, now: int) -> bool:

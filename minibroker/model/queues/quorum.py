@@ -176,7 +176,7 @@ class QuorumQueue(Queue):
             self.waiting
             and type(ready) is TwoPriorityLevels
             and not ready.size
-            and not (self.has_global_prefetch and self._next_consumer_blocked())
+            and not (self.has_shared_limit and self._next_consumer_blocked())
         ):
             ready.turn = (ready.turn + 1) % CYCLE_LENGTH  # it is delivered immediately
         return Queue._new_entry(self, message)
