@@ -38,7 +38,7 @@ class JobRequests:
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
-        self._pending: deque[tuple[Channel, Method, Respond]] = deque()
+        self._pending: deque[tuple[Channel, Method, JobRequest, Respond]] = deque()
         self.is_paused = False
         """Whether requests are waiting for the client to read its replies."""
 
@@ -47,12 +47,13 @@ class JobRequests:
 
         Raises `AMQPError` if the request is rejected.
         """
-        check_access(channel.connection, _parse(method))
+        request = _parse(method)
+        check_access(channel.connection, request)
         if len(self._pending) >= MAX_PENDING:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:
             self._start()
-        self._pending.append((channel, method, respond))
+        self._pending.append((channel, method, request, respond))
 
     def resume(self) -> None:
         """Continue with the waiting requests, after the connection's output has been taken."""
@@ -77,8 +78,8 @@ class JobRequests:
                 if self._connection.full:
                     self.is_paused = True
                     return
-                channel, method, respond = self._pending[0]
-            outcome = [] if channel.closed else self._outcome(channel.vhost.name, method)
+                channel, method, request, respond = self._pending[0]
+            outcome = [] if channel.closed else self._outcome(channel.vhost.name, method, request)
             with lock:
                 self._pending.popleft()
                 has_more = bool(self._pending)
@@ -86,9 +87,11 @@ class JobRequests:
                     respond(outcome)
                     self._connection.wake()
 
-    def _outcome(self, vhost: str, method: Method) -> list[spec.MethodRecord] | AMQPError:
+    def _outcome(
+        self, vhost: str, method: Method, request: JobRequest
+    ) -> list[spec.MethodRecord] | AMQPError:
         try:
-            result = self._connection.broker.contents._run_job_request(_parse(method), vhost)
+            result = self._connection.broker.contents._run_job_request(request, vhost)
             return self._replies(method, result)
         except AMQPError as error:
             return error
