@@ -113,7 +113,8 @@ class ChannelRecorder:
     def _from_server(self, command: Command) -> Event | None:
         match command.method:
             case spec.BasicDeliver(consumer_tag):
-                return self._delivery(command, *self._consumers.get(consumer_tag, ("", False)))
+                queue, no_ack = self._consumers.get(consumer_tag, ("", False))
+                return self._delivery(command, queue, no_ack, consumer_tag)
             case spec.BasicAck(number, multiple) | spec.BasicNack(number, multiple):
                 accepted = isinstance(command.method, spec.BasicAck)
                 return events.Confirmed(*self._origin("server"), number, multiple, accepted)
@@ -188,12 +189,13 @@ class ChannelRecorder:
                 return events.Cancelled(*origin, consumer_tag)
         return None
 
-    def _delivery(self, command: Command, queue: str, no_ack: bool) -> Event:
+    def _delivery(
+        self, command: Command, queue: str, no_ack: bool, consumer_tag: str = ""
+    ) -> Event:
         method: Any = command.method  # basic.deliver or basic.get-ok
         return events.Delivered(
-            *self._origin("server"), queue, getattr(method, "consumer_tag", ""),
-            method.delivery_tag, method.redelivered, method.exchange, method.routing_key,
-            *_content(command), no_ack,
+            *self._origin("server"), queue, consumer_tag, method.delivery_tag, method.redelivered,
+            method.exchange, method.routing_key, *_content(command), no_ack,
         )  # fmt: skip
 
 

@@ -145,5 +145,6 @@ def _exchanges(vhost: VHost, exchanges: list[Exchange], transient: bool) -> Iter
 def _bindings(vhost: VHost, bindings: list[Binding], transient: bool) -> Iterator[Row]:
     for binding in bindings:
         to = binding.destination
-        if binding.survives_restart or (transient and getattr(to, "owner", None) is None):
+        is_exclusive = isinstance(to, BaseQueue) and to.owner is not None
+        if binding.survives_restart or (transient and not is_exclusive):
             yield binding_row(vhost, binding)
