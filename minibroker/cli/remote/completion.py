@@ -47,20 +47,10 @@ complete -c minibroker -a '(__minibroker)'
 }
 
 
-class _StoreName(argparse.Action):
-    """Stores the name of one of the broker's objects."""
-
-    def __init__(self, kind: str, **settings: Any) -> None:
-        super().__init__(**settings)
-        self.kind = kind
-
-    def __call__(self, _: Any, namespace: Any, values: Any, __: Any = None) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]  # unused names
-        setattr(namespace, self.dest, values)
-
-
 def add_name(parser: argparse.ArgumentParser, kind: str, *flags: str, **settings: Any) -> None:
     """Add an argument that is completed with the broker's names of one kind, such as "queues"."""
-    parser.add_argument(*flags, action=_StoreName, kind=kind, **settings)
+    action = parser.add_argument(*flags, **settings)
+    setattr(action, "names", kind)  # noqa: B010 -- argparse has no attribute for this
 
 
 def run_completion(options: argparse.Namespace) -> None:
@@ -146,9 +136,9 @@ def _positional_values(parser: Parser, position: int, given: dict[str, str]) -> 
 
 def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
     """Return an argument's possible values; none if it is free-form or the request fails."""
-    if not isinstance(argument, _StoreName):
+    kind = getattr(argument, "names", None)
+    if kind is None:
         return list(argument.choices or ())
-    kind = argument.kind
     try:
         api = open_api(given.get("url"))
         vhost = given["vhost"] if "vhost" in given else api.default_vhost()[0]
