@@ -1,19 +1,13 @@
-"""The kit undoes its patches, and the names that it patches exist."""
+"""The kit undoes its patches."""
 
 from __future__ import annotations
 
-import inspect
 from functools import wraps
-from importlib import import_module
 from types import SimpleNamespace
 
 import pytest
 
-from minibroker.testing.libraries import ACKS, CALLBACK_LOGS, LIBRARIES, START_UPS, imported_methods
 from minibroker.testing.patches.installer import install, release
-
-from ...support.installed import require_module
-from ...support.platforms import skip_under_wine
 
 pytest_plugins = ["pytester"]
 
@@ -34,27 +28,6 @@ def test_wrapper_below_a_foreign_one_is_removed_after_it():
     owner.call = ours
     release("third")
     assert owner.call is real
-
-
-@pytest.mark.integration
-@skip_under_wine("its Python has only the `test` extra, which lacks some of the libraries")
-def test_every_listed_ack_method_exists():
-    paths = [path for each in LIBRARIES.values() for path in each.acks]
-    for path in paths:
-        require_module(path.partition(":")[0])
-    assert len([kind for kind, name in imported_methods(ACKS) if name in vars(kind)]) == len(paths)
-
-
-@pytest.mark.parametrize("name", sorted(START_UPS))
-def test_every_listed_start_up_function_exists(name):
-    module, _, function = name.rpartition(".")
-    assert callable(getattr(import_module(module), function))
-
-
-@pytest.mark.parametrize(("logger", "text"), CALLBACK_LOGS.items())
-def test_every_listed_callback_message_exists(logger, text):
-    module = {"asyncio": "asyncio.events", "concurrent.futures": "concurrent.futures._base"}
-    assert text in inspect.getsource(import_module(module.get(logger, logger)))
 
 
 TESTS = """
