@@ -29,7 +29,7 @@ from .exceptions import (
 from .lifecycle.channel import ChannelLifecycle, ChannelState
 from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
-from .lifecycle.publishes import nack_error
+from .lifecycle.publishes import nack_error, with_reason
 from .lifecycle.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
@@ -641,8 +641,8 @@ class Channel:
         publishes.raise_if_lost()
         nacked = raw.wait_for_confirms(outstanding, timeout)
         if nacked:
-            reason = publishes.reason_for(nacked[-1])
-            raise MessageNacked(f"the broker rejected {len(nacked)} messages{reason}", nacked[0])
+            text = f"the broker rejected {len(nacked)} messages"
+            raise MessageNacked(with_reason(text, publishes.reason_for(nacked[-1])), nacked[0])
         returned = publishes.take_unawaited_return()
         if returned is not None:
             raise returned_error(returned)

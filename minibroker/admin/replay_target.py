@@ -18,8 +18,9 @@ from minibroker_client.lifecycle.publishes import (
     Outcome,
     PublishTracker,
     can_detect_unroutable,
-    may_be_delayed,
+    may_delay_by_declarations,
     outcome_of,
+    with_reason,
 )
 from minibroker_client.transport.base import Listener, TransportChannel
 
@@ -154,7 +155,7 @@ class Target:
         return channel.publish(event.exchange, key, body, properties, mandatory)
 
     def _may_delay(self, exchange: str) -> bool:
-        return may_be_delayed(exchange, self._exchanges)
+        return may_delay_by_declarations(exchange, self._exchanges)
 
     def _queue_name(self, queue: str) -> str:
         return self.names.get(queue, queue)
@@ -192,11 +193,11 @@ class Target:
         outcome = outcome_of(answer, is_returned=False)
         if outcome == "confirmed":
             self._accepting_exchanges.add(route[0])
-        elif outcome == "refused":
+        elif outcome in {"forbidden", "refused"}:
             self._record_rejection(route, str(answer))
         elif outcome == "nacked":
             reason = PublishTracker.of(self._channel).reason_for(number)
-            self._record_rejection(route, f"nacked by the broker{reason}")
+            self._record_rejection(route, with_reason("nacked by the broker", reason))
         return outcome
 
     def _record_rejection(self, route: Route, reason: str) -> None:

@@ -64,7 +64,7 @@ def _warn_of_new_source_queue(link: BridgeLink) -> None:
     )
 
 
-def may_be_delayed_exchange(connection: TransportConnection, exchange: str, link_name: str) -> bool:
+def probe_delayed_exchange(connection: TransportConnection, exchange: str, link_name: str) -> bool:
     """Return whether an exchange is a delayed message exchange, or its type cannot be checked.
 
     AMQP has no query for the type, but the error for a conflicting declaration names it.

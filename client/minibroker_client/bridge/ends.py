@@ -29,8 +29,8 @@ from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
 from ..transport.property_records import to_field_table
-from .declaring import declare, may_be_delayed_exchange
-from .extensions import Abortable, BridgeSource, NackReasons, SendBudget, extension_of
+from .declaring import declare, probe_delayed_exchange
+from .extensions import Abortable, BridgeSource, SendBudget, extension_of
 from .link import BridgeLink
 from .locations import parameters_of
 from .loops import reject_self_loop
@@ -544,14 +544,11 @@ class TargetEnd(End):
 
         Call this once per nack, after `answer`.
         """
-        if (channel := extension_of(self.raw, NackReasons)) is not None:
-            reason = channel.refusal(number)
-        else:
-            reason = PublishTracker.of(self.channel).permanent_reason(number)
+        reason = PublishTracker.of(self.channel).take_permanent_reason(number)
         return UnfitMessage(reason) if isinstance(reason, str) else reason
 
     def nack_reason(self, number: int) -> str:
-        """Return the suffix for the description of a nack, or an empty string."""
+        """Return the reason for a nack, or an empty string."""
         return PublishTracker.of(self.channel).reason_for(number)
 
     def publish(self, outgoing: OutgoingMessage) -> None:
@@ -588,7 +585,7 @@ class TargetEnd(End):
 
     def _may_delay(self, exchange: str) -> bool:
         if self._is_delayed is None:
-            self._is_delayed = may_be_delayed_exchange(self.transport, exchange, self._link.name)
+            self._is_delayed = probe_delayed_exchange(self.transport, exchange, self._link.name)
         return self._is_delayed
 
     def _publish_when_unblocked(self, message: tuple[str, str, bytes, PropertyValues, bool]) -> int:

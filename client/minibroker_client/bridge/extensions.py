@@ -64,15 +64,6 @@ class Selectable(Protocol):
         ...
 
 
-@runtime_checkable
-class NackReasons(Protocol):
-    """A channel that can distinguish a permanent nack from a temporary one."""
-
-    def refusal(self, number: int) -> str | MessageForbidden | None:
-        """Return the reason why a publish was rejected permanently, or `None` if it was not."""
-        ...
-
-
 def extension_of(target: object, protocol: Callable[[], T]) -> T | None:
     """Return a connection or channel as one of the protocols above, or `None` if it is not one."""
     kind = cast("type[T]", protocol)  # mypy does not accept a protocol as a `type[T]` argument

@@ -18,7 +18,7 @@ from typing import Literal
 from minibroker.common.publish_roles import Handling
 
 from ..exceptions import AccessRefused
-from ..lifecycle.publishes import outcome_of
+from ..lifecycle.publishes import outcome_of, with_reason
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import directory_id_of
 from ..transport import is_end
@@ -340,7 +340,7 @@ class Forwarder:
                 self._handle_rejection(
                     outgoing, outgoing.returned or "", self.link.unroutable, True
                 )
-            elif isinstance(answer, AccessRefused):  # the permission may still be granted
+            elif outcome == "forbidden":  # the permission may still be granted
                 self._handle_rejection(outgoing, str(answer), "retry", True)
             elif outcome == "refused":
                 self._handle_rejection(outgoing, str(answer), self.link.unfit)
@@ -491,7 +491,8 @@ class Forwarder:
         """
         target, held = self._target, self._held
         first = held.nacked[0]
-        text = f"the target nacked {self._describe(first)}{target.nack_reason(first.number)}"
+        reason = target.nack_reason(first.number)
+        text = with_reason(f"the target nacked {self._describe(first)}", reason)
         target.wait(0, 0 if self._stopping.is_set() else DRAIN_TIMEOUT)
         self._settle()
         if target.unconfirmed:

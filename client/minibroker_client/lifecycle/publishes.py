@@ -10,7 +10,7 @@ The outbox, the bridge and `minibroker replay` each keep their own order of publ
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from threading import RLock
@@ -19,7 +19,7 @@ from typing import Any, Literal, TypeAlias
 from minibroker.wire.amqp.spec import ExchangeDeclare
 from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
 
-from ..exceptions import MessageNacked, RecoverableConnectionError
+from ..exceptions import AccessRefused, MessageNacked, RecoverableConnectionError
 from ..transport.base import Capabilities, PropertyValues, Returned
 from .steps import ChannelIO
 
@@ -31,7 +31,7 @@ Content: TypeAlias = tuple[str, str, bytes]
 """A message's exchange, routing key and body."""
 Variant: TypeAlias = tuple[str | None, str]
 """A message's ID and the `repr` of its headers."""
-Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "refused", "unknown"]
+Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "forbidden", "refused", "unknown"]
 """The end of a publish. Only a confirmed message may be deleted by its sender.
 
 | Outcome | Meaning | Sending it again |
@@ -39,6 +39,7 @@ Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "refused", "unkn
 | confirmed | the broker is responsible for the message | duplicates it |
 | returned | the message reached no queue | succeeds once there is a route |
 | nacked | the broker cannot store the message now | may succeed at any time |
+| forbidden | the user lacks a permission | succeeds once the permission is granted |
 | refused | the message itself is the problem | fails again |
 | unknown | there is no confirm, or none yet | may duplicate it |
 """
@@ -61,7 +62,7 @@ def can_detect_unroutable(
     return capabilities.returns
 
 
-def may_be_delayed(exchange: str, declared: Mapping[str, ExchangeDeclare]) -> bool:
+def may_delay_by_declarations(exchange: str, declared: Mapping[str, ExchangeDeclare]) -> bool:
     """Return whether an exchange is not among the declared ones, or may lead to a delayed one."""
     return exchange not in declared or any(
         each.type == DELAYED_EXCHANGE for each in list(declared.values())
@@ -81,7 +82,9 @@ def outcome_of(answer: bool | Exception | None, is_returned: bool) -> Outcome:
         return "returned" if is_returned else "confirmed"
     if answer is None:
         return "unknown"
-    return "nacked" if answer is False else "refused"
+    if answer is False:
+        return "nacked"
+    return "forbidden" if isinstance(answer, AccessRefused) else "refused"
 
 
 @dataclass(slots=True, eq=False)
@@ -100,7 +103,7 @@ class MandatoryPublishes:
 
 
 MAX_REASONS = 100
-"""The number of recent nacks whose reason a channel stores."""
+"""The number of recent nacks whose reason a channel stores by default."""
 
 
 class PublishTracker:
@@ -111,15 +114,17 @@ class PublishTracker:
     """
 
     __slots__ = (
-        "_mandatory", "_may_return_unawaited", "_nacked", "_reasons", "_returns_lock",
-        "_threshold_waiters", "_waiting", "last", "lost", "outstanding", "unawaited_returns",
+        "_mandatory", "_max_reasons", "_may_return_unawaited", "_nacked", "_reasons",
+        "_returns_lock", "_threshold_waiters", "_waiting", "last", "lost", "outstanding",
+        "unawaited_returns",
     )  # fmt: skip
 
-    def __init__(self) -> None:
+    def __init__(self, max_reasons: int = MAX_REASONS) -> None:
         self.outstanding: dict[int, None] = {}
         """The unconfirmed sequence numbers, in ascending order."""
         self._nacked: set[int] = set()
-        self._reasons: deque[tuple[int, str, bool]] = deque(maxlen=MAX_REASONS)
+        self._reasons: OrderedDict[int, tuple[str | AccessRefused, bool]] = OrderedDict()
+        self._max_reasons = max_reasons
         self._waiting: dict[int, Waiter] = {}
         self._threshold_waiters: list[tuple[int, Waiter]] = []
         self.last = 0
@@ -140,22 +145,24 @@ class PublishTracker:
         tracker = getattr(channel, "confirms", None)
         return tracker if isinstance(tracker, cls) else cls()
 
-    def record_reason(self, number: int, reason: str, is_permanent: bool = False) -> None:
+    def record_reason(self, number: int, reason: str | AccessRefused, is_permanent: bool) -> None:
         """Record why a publish is nacked. Only backends and MQTT give a reason."""
-        self._reasons.append((number, reason, is_permanent))
+        self._reasons[number] = reason, is_permanent
+        if len(self._reasons) > self._max_reasons:
+            self._reasons.popitem(last=False)
 
-    def permanent_reason(self, number: int) -> str | None:
-        """Return the reason for a nack, if the same message can never be accepted."""
-        found = (
-            text
-            for each, text, is_permanent in self._reasons.copy()
-            if is_permanent and each == number
-        )
-        return next(found, None)
+    def take_permanent_reason(self, number: int) -> str | AccessRefused | None:
+        """Remove and return the reason for a nack, if the message is forbidden or refused."""
+        reason, is_permanent = self._reasons.get(number, ("", False))
+        if not is_permanent:
+            return None
+        self._reasons.pop(number, None)
+        return reason
 
     def reason_for(self, number: int) -> str:
-        """Return the suffix for the error message of a nacked publish, or an empty string."""
-        return next((f": {text}" for each, text, _ in self._reasons.copy() if each == number), "")
+        """Return the reason for a nack, or an empty string."""
+        reason, _ = self._reasons.get(number, ("", False))
+        return str(reason)
 
     def take_over(self, previous: PublishTracker, lost: int) -> None:
         """Inherit the unreported outcomes of a replaced channel, which lost `lost` publishes."""
@@ -367,10 +374,14 @@ def _best_match(
     return same_id or oldest
 
 
+def with_reason(text: str, reason: str) -> str:
+    """Append the reason for a nack to its description, if there is one."""
+    return f"{text}: {reason}" if reason else text
+
+
 def nack_error(exchange: str, routing_key: str, number: int, reason: str = "") -> MessageNacked:
     """Build the error for one nacked publish."""
-    return MessageNacked(
-        f"the broker rejected the message to exchange {exchange!r} with routing key "
-        f"{routing_key!r}{reason}",
-        number,
+    text = (
+        f"the broker rejected the message to exchange {exchange!r} with routing key {routing_key!r}"
     )
+    return MessageNacked(with_reason(text, reason), number)

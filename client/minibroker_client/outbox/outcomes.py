@@ -11,7 +11,7 @@ from collections import deque
 from operator import attrgetter
 
 from ..exceptions import ChannelException, MessageNacked
-from ..lifecycle.publishes import nack_error
+from ..lifecycle.publishes import nack_error, with_reason
 from ..message import returned_error
 from ..transport.base import Returned
 from .expiry import Clock
@@ -83,21 +83,19 @@ class Outcomes:
         message: StoredMessage,
         error: Exception | None,
         changes: int,
-        suffix: str = "",
+        nack_reason: str = "",
     ) -> None:
-        """Handle a message that was rejected with `error`, or nacked if that is `None`.
-
-        `suffix` is the result of `PublishTracker.reason_for`.
-        """
-        if self._pass_to_waiter(key, error or nack_error(*message[:2], key, suffix)):
+        """Handle a message that was rejected with `error`, or nacked if that is `None`."""
+        if self._pass_to_waiter(key, error or nack_error(*message[:2], key, nack_reason)):
             return
         if self._should_report(key):
             if error is None:
-                self._nacked[key] = message, suffix
+                self._nacked[key] = message, nack_reason
             else:
                 self._errors[key] = error
         if self._store.is_durable:
-            reason = str(error or f"the broker rejected the message (basic.nack){suffix}")
+            nacked = with_reason("the broker rejected the message (basic.nack)", nack_reason)
+            reason = str(error or nacked)
             closes = isinstance(error, ChannelException)
             self.refusals.add(key, message, reason, changes, self._clock.monotonic(), closes=closes)
             self._release_waiter(key)
@@ -169,10 +167,11 @@ class Outcomes:
     def _raise_first(self) -> None:
         nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
-            first, suffix = nacked[0]
-            raise MessageNacked(
+            first, reason = nacked[0]
+            text = (
                 f"the broker rejected {len(nacked)} messages, the first to exchange "
-                f"{first.exchange!r} with routing key {first.routing_key!r}{suffix}"
+                f"{first.exchange!r} with routing key {first.routing_key!r}"
             )
+            raise MessageNacked(with_reason(text, reason))
         if self._errors:
             raise self._errors.pop(next(iter(self._errors)))

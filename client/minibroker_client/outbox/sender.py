@@ -27,7 +27,7 @@ from ..lifecycle.publishes import (
     MandatoryPublishes,
     PublishTracker,
     can_detect_unroutable,
-    may_be_delayed,
+    may_delay_by_declarations,
     outcome_of,
 )
 from ..lifecycle.steps import ChannelIO, as_socket_channel, resolve
@@ -253,7 +253,7 @@ class Sender:
         return can_detect_unroutable(capabilities, message.exchange, headers, self._may_delay)
 
     def _may_delay(self, exchange: str) -> bool:
-        return may_be_delayed(exchange, self.lifecycle.topology.exchanges)
+        return may_delay_by_declarations(exchange, self.lifecycle.topology.exchanges)
 
     # -- Confirms
 

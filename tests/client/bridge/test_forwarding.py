@@ -17,7 +17,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, 
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
-from minibroker_client.transport.model_channel import MemoryChannel
+from minibroker_client.lifecycle.publishes import PublishTracker
 
 from ...support.client_invariants import check_invariants
 from ...support.proxy import Proxy
@@ -398,9 +398,9 @@ def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
 def test_a_permanently_rejected_message_is_unfit(
     near: BrokerEnd, far: BrokerEnd, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A channel reports a permanent rejection through `refusal`, as MQTT 5 channels do."""
+    """A channel reports a permanent rejection through its tracker, as MQTT 5 channels do."""
     reason = "topic 'q' is not authorized"
-    monkeypatch.setattr(MemoryChannel, "refusal", lambda *_: reason, raising=False)
+    monkeypatch.setattr(PublishTracker, "take_permanent_reason", lambda *_: reason)
     declare_bounded_queue(far)
     near.publish(*NUMBERS[:4])
     with running(link(routing_key="full", unfit="drop")) as forwarder:

@@ -18,7 +18,7 @@ from minibroker_client.bridge.ends import (
     TargetEnd,
     UnfitMessage,
 )
-from minibroker_client.bridge.extensions import Abortable, NackReasons, SendBudget, extension_of
+from minibroker_client.bridge.extensions import Abortable, SendBudget, extension_of
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.transport.renamed import Proxy
 
@@ -313,4 +313,3 @@ def test_optional_operations_are_found_through_wrappers(near, wrap):
     connection = wrap(near.connection._engine.transport_connection)
     assert extension_of(connection, SendBudget) is connection
     assert extension_of(connection, Abortable) is None
-    assert extension_of(wrap(near.raw), NackReasons) is None

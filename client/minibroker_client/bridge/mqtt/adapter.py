@@ -23,7 +23,6 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...transport.base import Address, Capabilities, Listener, TransportChannel, answer_to, name_of
 from ...transport.dialling import masked_url
-from ..extensions import MessageForbidden
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_matcher, topic_of
@@ -217,13 +216,6 @@ class MqttChannel:
         A rejection is returned only once.
         """
         return None if self.confirms.is_pending(number) else self.confirms.take(number)
-
-    def refusal(self, number: int) -> str | MessageForbidden | None:
-        """Return the reason why a publish was rejected permanently, or `None` if it was not.
-
-        Each reason is returned only once.
-        """
-        return self._client.refusals.pop(number, None)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Block until at most `outstanding` publishes are unconfirmed, or raise `TimeoutError`."""

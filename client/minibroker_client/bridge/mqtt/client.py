@@ -24,7 +24,7 @@ from ...transport.base import Address
 from ...transport.dialling import dial, masked_url
 from ...transport.nonblocking import WOULD_BLOCK, NonBlockingSocket
 from ..extensions import MessageForbidden
-from .settings import MQTT5, Settings, incompatibility
+from .settings import MAX_WINDOW, MQTT5, Settings, incompatibility
 
 MIN_PROGRESS_BYTES = 128
 """The number of bytes that the peer must acknowledge at the TCP level to count as activity. A ping
@@ -139,9 +139,7 @@ class MqttClient:
         """The received messages that have not been dispatched yet."""
         self._backlog_size = 0
         """The estimated bytes received since `messages` was last empty."""
-        self.confirms = PublishTracker()
-        self.refusals: dict[int, str | MessageForbidden] = {}
-        """The reason for each permanent rejection, by sequence number."""
+        self.confirms = PublishTracker(max_reasons=MAX_WINDOW)  # a whole window may be rejected
         self.unanswered: dict[int, tuple[int, str, bool]] = {}
         """The sequence number, topic and retain flag of each unconfirmed publish, by packet ID."""
         self.discarded_topic = ""
@@ -368,9 +366,10 @@ class MqttClient:
             if reason in MESSAGE_ERRORS:
                 text = f"topic {topic!r}: {self._last_reason}"
                 is_forbidden = reason == Reason.NOT_AUTHORIZED
-                self.refusals[number] = MessageForbidden(text) if is_forbidden else text
+                refusal = MessageForbidden(text) if is_forbidden else text
+                self.confirms.record_reason(number, refusal, is_permanent=True)
             elif reason >= FAILURE:
-                self.confirms.record_reason(number, self._last_reason)
+                self.confirms.record_reason(number, self._last_reason, is_permanent=False)
             elif reason == Reason.NO_MATCHING_SUBSCRIBERS and not retained:
                 self.discarded_topic = self.discarded_topic or topic
 

@@ -15,6 +15,7 @@ from minibroker_client import exceptions
 from minibroker_client.bridge.mqtt.adapter import MqttChannel
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
+from minibroker_client.lifecycle.publishes import MAX_REASONS
 
 from ....support.waiting import TIMEOUT
 from .conftest import address
@@ -122,8 +123,16 @@ def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
             channel.publish("", key, b"", channel.properties({}))
         channel.wait_for_answers(0, TIMEOUT)
         assert [channel.answer(number) for number in (1, 2)] == [False, False]
-        reasons = [channel.refusal(number) for number in (1, 2, 1)]
+        reasons = [channel.confirms.take_permanent_reason(number) for number in (1, 2, 1)]
     assert reasons == ["topic 'a/b': Topic name invalid (0x90)", None, None]
+
+
+def test_many_permanent_rejections_all_keep_their_reason() -> None:
+    with target(MqttServer(puback_codes={"a": 0x90})) as channel:
+        properties = channel.properties({})
+        numbers = [channel.publish("", "a", b"", properties) for _ in range(MAX_REASONS + 1)]
+        channel.wait_for_answers(0, TIMEOUT)
+        assert all(map(channel.confirms.take_permanent_reason, numbers))
 
 
 def test_a_missing_confirm_raises_a_timeout() -> None:
