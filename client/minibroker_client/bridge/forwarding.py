@@ -269,7 +269,7 @@ class Forwarder:
             self._is_quiet = False
         while inbox:
             delivery = inbox.popleft()
-            info = queue.take_info(delivery, now)
+            info = queue.info_of(delivery, now)
             if self._is_first_delivery:
                 self._is_first_delivery = False
                 source.has_entry_info = info is not None

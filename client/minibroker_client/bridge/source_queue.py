@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import inf
 from os import urandom
-from typing import Any, cast
+from typing import Any
 
 from minibroker.model.queues import Entry
 from minibroker.model.queues.entry_info import EntryInfo, entry_info
 
+from ..protocol.deliveries import BridgeDelivery
 from ..transport.base import Delivery
 from .transforms import OutgoingMessage
 
@@ -61,21 +62,15 @@ class SourceQueue:
         self._quorum = known.get("x-queue-type") == "quorum"
         self.clock = BrokerClock()
 
-    def take_info(self, delivery: Delivery, now: float) -> EntryInfo | None:
-        """Return the information about a delivery that was read at `now`, if the source has any.
-
-        Call this once, before any other use of the delivery. The native protocol sends the
-        information in place of the `redelivered` flag, which this method restores.
-        """
+    def info_of(self, delivery: Delivery, now: float) -> EntryInfo | None:
+        """Return the information about a delivery that was read at `now`, if the source has any."""
         if isinstance(delivery, Entry):
             if delivery.expires is not None:
                 self.clock.set(delivery.queue.vhost.now(), now)
             return entry_info(delivery, urandom)
-        received = cast("Any", delivery)
-        flag = received.redelivered
-        if type(flag) is not list:
+        if not isinstance(delivery, BridgeDelivery):
             return None
-        received.redelivered, sent, offset, epoch, level, expires, queue_ttl = flag[:7]
+        sent, offset, epoch, level, expires, queue_ttl = delivery.info
         self.clock.observe(sent, now)
         return EntryInfo(delivery.tag + offset, epoch, level, expires, queue_ttl)
 

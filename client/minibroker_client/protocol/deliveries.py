@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TypeAlias, TypeVar, cast
+from typing import NamedTuple, TypeAlias, TypeVar, cast
 
 from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.errors import AMQPError as WireError
@@ -92,6 +92,24 @@ class SocketDelivery:
         """The message properties."""
         route = self.route
         return route._properties or route.properties
+
+
+class SourceInfo(NamedTuple):
+    """The entry information of a route; see "Bridge sources" in the native protocol's reference."""
+
+    sent: int
+    seq_offset: int
+    epoch: str
+    level: int | None
+    expires: int | None
+    queue_ttl: int | None
+
+
+@dataclass(slots=True, eq=False, repr=False, kw_only=True)
+class BridgeDelivery(SocketDelivery):
+    """A delivery to a bridge over the native protocol."""
+
+    info: SourceInfo
 
 
 Item: TypeAlias = "SocketDelivery | Callable[[], None]"

@@ -50,7 +50,7 @@ from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
 from .channel import ProtocolChannel
 from .connection import ProtocolConnection
-from .deliveries import Route, SocketDelivery, cache_put
+from .deliveries import BridgeDelivery, Route, SocketDelivery, SourceInfo, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import body_bytes, check_names
 from .output import BATCH
@@ -180,17 +180,21 @@ class NativeChannel(ProtocolChannel):
         tag: int = payload[3] + self.tag_offset
         append = connection.inbox.append if consumer is not None else self._discard
         redelivered, route = False, None
+        new_delivery: Callable[..., SocketDelivery] = SocketDelivery
         for item in payload[4]:
             if item.__class__ is bytes and route is not None:
-                append(SocketDelivery(tag, redelivered, route, item, consumer))
+                append(new_delivery(tag, redelivered, route, item, consumer))
                 tag += 1
             elif item.__class__ is list:
                 route = connection.route_of(item)
                 redelivered = item[3]
+                if redelivered.__class__ is list:  # in every route on a bridge's connection
+                    redelivered, info = item[3][0], SourceInfo(*item[3][1:7])
+                    new_delivery = partial(BridgeDelivery, info=info)
             elif route is None:
                 raise ValueError("a body precedes its route")
             else:
-                large = SocketDelivery(tag, redelivered, route, b"", consumer)
+                large = new_delivery(tag, redelivered, route, b"", consumer)
                 self._expect(item, partial(_with_body, append, large))
                 tag += 1
         self.last_tag = tag - 1 - self.tag_offset

@@ -54,6 +54,17 @@ def test_a_batch_has_consecutive_delivery_tags(pair: Pair, channel: ProtocolChan
     assert channel.last_tag == 7
 
 
+def test_entry_information_is_decoded_apart_from_the_flag(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    info = [1000, 7, "epoch", None, 2000, 1000]
+    first, again = (["e", "k", b"", [flag, *info, "a later field"]] for flag in (False, True))
+    pair.client.receive(frame([DELIVER, 1, "t", 1, [first, b"1", again, 1]]))
+    pair.client.receive(frame([PART, 1, b"2"]))
+    seen = [(each.redelivered, list(each.info), each.body) for each in pair.client.inbox]
+    assert seen == [(False, info, b"1"), (True, info, b"2")]
+
+
 def test_a_delivery_for_an_unknown_consumer_returns_its_credit(broker: Broker) -> None:
     pair = Pair(broker, "native", options={"credit": 100}).open()
     channel = pair.channel()
