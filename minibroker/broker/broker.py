@@ -126,18 +126,7 @@ class Broker(CoreBroker):
         if data is None or storage is None:
             self._model.add_vhost("/")
         else:
-            from ..common.directory_options import DirectoryOptions  # noqa: PLC0415 -- lazy import
-
-            options = DirectoryOptions(
-                fsync=fsync, compress=compress, disk_limit=disk_limit,
-                disk_free_limit=disk_free_limit, drop_oldest=drop_oldest,
-            )  # fmt: skip
             self._open(data, storage)
-            try:
-                self._require_options(options)  # as for a URL, so that each option has one home
-            except BaseException:
-                self.close()
-                raise
         on_fork(self._forked)
 
     @classmethod
