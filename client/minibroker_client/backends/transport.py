@@ -19,6 +19,8 @@ from .core.connection import RemoteConnection
 from .core.driver import Driver, DriverError, Features
 from .core.transport_connection import RemoteTransportConnection
 from .kombu.coexistence import KombuCoexistence
+from .kombu.peers import SupportsPeers
+from .released import adapt
 
 
 class RemoteTransport:
@@ -75,7 +77,8 @@ class RemoteTransport:
         except DriverError as error:
             raise connection_forced(str(error), "", error) from error
         try:
-            peers = getattr(driver, "peers", None)
+            driver = adapt(driver)
+            peers = driver.peers if isinstance(driver, SupportsPeers) else None
             kombu = None if peers is None else partial(KombuCoexistence, peers)
             connection = RemoteConnection(driver, address.virtual_host, kombu)
             try:

@@ -24,6 +24,7 @@ from ..backends.core.driver import (
     SupportsExpiry,
     SupportsForget,
     SupportsQueueLocation,
+    SupportsRegistry,
     TopologyStore,
 )
 
@@ -49,5 +50,6 @@ __all__ = [
     "SupportsExpiry",
     "SupportsForget",
     "SupportsQueueLocation",
+    "SupportsRegistry",
     "TopologyStore",
 ]

@@ -253,7 +253,7 @@ def test_get_caches_a_count_for_longer_only_if_the_driver_has_a_rate(
     client, clock, monkeypatch, rate, second
 ):
     if rate:
-        client.driver.counted_per_ms = rate
+        client.driver.features = replace(FEATURES, counted_per_ms=rate)
     counts = iter([300_000, 200_000, 200_000])
     monkeypatch.setattr(client.driver, "size", lambda _: next(counts))
     found = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -49,7 +50,7 @@ def test_a_forbidden_count_is_requested_and_reported_once(client, caplog):
 
 
 def test_receiving_does_not_count_by_downloading_messages(client):
-    client.driver.size_is_expensive = True
+    client.driver.features = replace(FEATURES, size_is_expensive=True)
     client.publish("q", b"job")
     assert client.channel.get("q") is not None
     client.consume()

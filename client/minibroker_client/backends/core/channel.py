@@ -29,6 +29,7 @@ from ...transport.model_channel import MemoryChannel
 from ...transport.model_connection import ModelConnection
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
+from .driver import HidesQueues
 from .fetch_scheduler import MIN_POLL_INTERVAL
 from .queue import RemoteQueue
 from .stored_queue import RemoteEntry
@@ -260,10 +261,10 @@ class RemoteChannel(MemoryChannel):
 
     def _may_be_forbidden(self, queue: str) -> bool:
         """Return whether the backend may have hidden a queue because access to it is denied."""
-        check = getattr(self.remote.driver, "may_hide_queues", None)
-        if check is None or self.inner.closed or queue in self.remote.vhost.queues:
+        remote, driver = self.remote, self.remote.driver
+        if self.inner.closed or queue in remote.vhost.queues or not isinstance(driver, HidesQueues):
             return False
-        return bool(self.call_model("basic.publish", self.remote.calls.call, check))
+        return bool(self.call_model("basic.publish", remote.calls.call, driver.may_hide_queues))
 
     def _warn_if_undeclared(self, message: Message) -> None:
         """Warn about a message for a missing queue, which Kombu would have stored by its name."""

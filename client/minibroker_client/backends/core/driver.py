@@ -76,6 +76,9 @@ class Features:
         registry_lifetime: The shortest lifetime of a `ClientRegistry` record, in seconds. Set it
             if registry calls are expensive or rate-limited.
         recreation_delay: Seconds for which a deleted queue cannot be created again.
+        size_is_expensive: `size` downloads the messages, so `get` does not count them.
+        counted_per_ms: The number of messages that `size` counts per millisecond, if it scans them.
+            `get` then counts a long queue less often.
     """
 
     priority: bool = False
@@ -102,6 +105,10 @@ class Features:
     """The shortest lifetime of a `ClientRegistry` record, in seconds."""
     recreation_delay: float = 0.0
     """Seconds for which a deleted queue cannot be created again."""
+    size_is_expensive: bool = False
+    """Whether `size` downloads the messages."""
+    counted_per_ms: int = 0
+    """The number of messages that `size` scans per millisecond, or 0 if it does not scan."""
 
 
 class QueueInfo(NamedTuple):
@@ -295,7 +302,7 @@ class PolledTopologyStore(TopologyStore, Protocol):
 class ClientRegistry(Protocol):
     """Expiring records of the live clients that own exclusive queues or have consumers.
 
-    A driver provides one in its optional attribute `registry`. The methods may be called while
+    A driver provides one by implementing `SupportsRegistry`. The methods may be called while
     another thread is in `lease`. They raise `RegistryUnavailable` if they are not permitted.
 
     Without a registry, the exclusive queues of dead clients stay, `if_unused` counts only local
@@ -325,9 +332,11 @@ class ClientRegistry(Protocol):
 class Driver(Protocol):
     """One connection to a backend. Its methods raise `DriverError` when the connection is lost.
 
-    `register_queue` and `topology` were formerly named `know` and `facts`. A driver may implement
-    either name. A driver whose `size` downloads messages sets `size_is_expensive` to true, so that
-    `get` does not count.
+    A driver states its flags and limits in `features`, and its other abilities by implementing the
+    optional interfaces.
+
+    `register_queue` and `topology` were formerly named `know` and `facts`, and
+    `Features.size_is_expensive` was an attribute of the driver. A driver may use either form.
     """
 
     features: Features
@@ -463,6 +472,16 @@ class Driver(Protocol):
 
 
 @runtime_checkable
+class SupportsRegistry(Protocol):
+    """Optional interface for drivers that can record which clients are alive."""
+
+    @property
+    def registry(self) -> ClientRegistry | None:
+        """The backend's client registry, or `None` if this connection has none."""
+        ...
+
+
+@runtime_checkable
 class AckWriter(Protocol):
     """Optional driver interface: acks that do not wait for the backend's reply."""
 
@@ -563,4 +582,13 @@ class SupportsQueueLocation(Protocol):
 
     def queue_location(self, queue: str) -> str:
         """Return where `put` stores the queue's messages, without calling the backend."""
+        ...
+
+
+@runtime_checkable
+class HidesQueues(Protocol):
+    """Optional interface for drivers whose backend reports a forbidden queue as missing."""
+
+    def may_hide_queues(self) -> bool:
+        """Return whether a queue that seems to be missing may only be forbidden."""
         ...

@@ -9,12 +9,13 @@ from __future__ import annotations
 import logging
 import math
 import time
+from typing import Protocol, runtime_checkable
 
 logger = logging.getLogger("minibroker_client.remote.missing_queues")
 
 
 class MissingQueues:
-    """Logs one warning for each queue that stays missing. It is a driver's `missing_queues`.
+    """Logs one warning for each queue that stays missing.
 
     Args:
         grace_period: Seconds for which a queue may be missing without a warning. Another client
@@ -39,3 +40,14 @@ class MissingQueues:
     def discard(self, queue: str) -> None:
         """Record that a queue exists, or is no longer used."""
         self._warn_at.pop(queue, None)
+
+
+@runtime_checkable
+class SupportsProvisioning(Protocol):
+    """Optional interface for drivers that can use queues which an operator creates."""
+
+    missing_queues: MissingQueues
+
+    def find_queue(self, queue: str) -> bool | None:
+        """Return whether a queue exists in the backend, or `None` if access is denied."""
+        ...

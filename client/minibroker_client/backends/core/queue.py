@@ -26,7 +26,7 @@ MAX_PREFETCH_COUNT = 500
 """The maximum number of messages to lease ahead of the consumers."""
 COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
 """For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
-A backend may have to scan every message to count them. A driver with `counted_per_ms` extends the
+A backend may have to scan every message to count them. `Features.counted_per_ms` extends the
 time for a longer queue, so that counting takes a constant share of it.
 """
 
@@ -303,13 +303,14 @@ class RemoteQueue(StoredQueue):
         assert isinstance(entry, RemoteEntry)
         if entry.remaining is not None:
             return entry.remaining
-        if getattr(self.calls.driver, "size_is_expensive", False):
+        features = self.calls.driver.features
+        if features.size_is_expensive:
             return 0
         count, seq, until = self._cached_count
         count -= self.seq - seq
         if count <= COUNT_CACHE_THRESHOLD or self.vhost.now() >= until:
             count = int(self.message_count)
-            rate = getattr(self.calls.driver, "counted_per_ms", None)
+            rate = features.counted_per_ms
             ttl = max(COUNT_CACHE_TTL_MS, count // rate if rate else 0)
             self._cached_count = count, self.seq, self.vhost.now() + ttl
         return count

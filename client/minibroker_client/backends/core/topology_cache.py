@@ -8,13 +8,8 @@ from typing import Any
 
 from minibroker.model.message import Message
 
-from ...transport.renamed import implemented_name
 from .calls import DriverCalls
-from .driver import (
-    CountingTopologyStore,
-    PolledTopologyStore,
-    TopologyStore,
-)
+from .driver import CountingTopologyStore, PolledTopologyStore, TopologyStore
 from .topology import LocalTopology
 
 TOPOLOGY_REFRESH_INTERVAL = 1.0
@@ -38,7 +33,6 @@ class TopologyCache:
     ) -> None:
         self._calls, self._driver = calls, calls.driver
         self._flush_puts, self._apply = flush_puts, apply
-        self._store_name = implemented_name(self._driver, "topology")
         self.version: object = None
         """The version of the cached topology."""
         self._refreshed_at = 0.0
@@ -46,8 +40,7 @@ class TopologyCache:
     @property
     def store(self) -> TopologyStore:
         """The driver's topology store."""
-        store: TopologyStore = getattr(self._driver, self._store_name)
-        return store
+        return self._driver.topology
 
     @property
     def is_local(self) -> bool:

@@ -14,7 +14,7 @@ from .channel import RemoteChannel
 from .connection import RemoteConnection
 from .deadlines import TimedCalls, TimedReader
 from .fetch_plan import BRIEF_WAIT
-from .missing_queues import MissingQueues
+from .missing_queues import SupportsProvisioning
 from .topology import DRAINING, entity_key, marker_key
 
 
@@ -33,6 +33,8 @@ class RemoteTransportConnection(ModelConnection):
         self.timed_calls = TimedCalls(remote.calls)
         self.ack_window = int(address.options.get("ack_window") or 0)
         """The number of acks that may be held briefly and sent as one batch."""
+        driver = remote.driver
+        self._provisioning = driver if isinstance(driver, SupportsProvisioning) else None
 
     def channel(self, listener: Listener) -> RemoteChannel:
         """Open a channel."""
@@ -68,16 +70,17 @@ class RemoteTransportConnection(ModelConnection):
 
     def is_missing(self, queue: str) -> bool:
         """Return whether a consumed queue is known to be missing in the backend. Does not block."""
-        missing: MissingQueues | None = getattr(self.remote.driver, "missing_queues", None)
-        return missing is not None and missing.is_reported(queue)
+        driver = self._provisioning
+        return driver is not None and driver.missing_queues.is_reported(queue)
 
     def is_provisioned(self, queue: str) -> bool:
         """Return whether an accessible queue exists in a backend that stores no declarations."""
-        remote = self.remote
-        find = getattr(remote.driver, "find_queue", None)  # returns `None` if access is denied
+        remote, driver = self.remote, self._provisioning
         try:
             with remote.lock:
-                return bool(find and remote.topology.is_local and remote.calls.call(find, queue))
+                if driver is None or not remote.topology.is_local:
+                    return False
+                return bool(remote.calls.call(driver.find_queue, queue))
         except MiniBrokerError as error:
             raise self.handle_error(error, "queue.declare") from error
 

@@ -31,7 +31,6 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 from minibroker.wire.properties import X_DELAY, parse_delay
 
-from ...transport.renamed import implemented_name
 from .coexistence import Coexistence
 from .driver import QueueInfo
 from .priority_levels import level_names
@@ -99,7 +98,6 @@ class RemoteVHost(VHost):
         self.calls, self.topology, self.writes = writes.calls, topology, writes
         self.driver = self.calls.driver
         self.kombu = Coexistence()
-        self._register_queue = getattr(self.driver, implemented_name(self.driver, "register_queue"))
         self.topology_entries: dict[str, str] = {}
         """The cached copy of the backend's topology entries."""
         self._keys_by_name: dict[Hashable, set[str]] = {}
@@ -207,7 +205,7 @@ class RemoteVHost(VHost):
         names = level_names(declaration.name, declaration.arguments, self.driver.features)
         levels = [QueueInfo(name, declaration.arguments) for name in names]
         for level in levels:
-            self._register_queue(level)
+            self.driver.register_queue(level)
         return levels
 
     def keys_of_queue(self, name: str) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Protocol, runtime_checkable
 
 from minibroker.model.message import Message
 
@@ -21,7 +22,7 @@ class PeersUnavailable(DriverError):
 
 
 class KombuPeers:
-    """A driver's view of Kombu programs, in its optional attribute `peers`. This base sees none.
+    """A driver's view of Kombu programs. This base sees none.
 
     The methods may be called while another thread is in `lease`.
     """
@@ -60,3 +61,13 @@ class KombuPeers:
     def receive_broadcasts(self, exchanges: Collection[str]) -> list[str | bytes]:
         """Subscribe to exactly these exchanges, and return the new envelopes without blocking."""
         return []
+
+
+@runtime_checkable
+class SupportsPeers(Protocol):
+    """Optional interface for drivers of a backend that Kombu programs can also use."""
+
+    @property
+    def peers(self) -> KombuPeers | None:
+        """The driver's view of Kombu programs, or `None` to ignore them."""
+        ...

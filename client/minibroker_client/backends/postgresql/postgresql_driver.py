@@ -28,7 +28,12 @@ from .schema import Schema
 from .topology_table import PostgresTopology, digest
 
 FEATURES = Features(
-    priority=True, strict_order=True, wake_up=True, max_message_size=64 * MIB, batch=500
+    priority=True,
+    strict_order=True,
+    wake_up=True,
+    max_message_size=64 * MIB,
+    batch=500,
+    counted_per_ms=100,
 )
 MAX_ID = 2**63 - 1
 
@@ -37,7 +42,6 @@ class PostgresDriver:
     """A driver for one schema of a PostgreSQL database."""
 
     features = FEATURES
-    counted_per_ms = 100
 
     def __init__(self, address: Address) -> None:
         """Connect, and create the tables unless they exist.

@@ -13,6 +13,7 @@ import logging
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
@@ -128,11 +129,11 @@ class ServiceBusDriver(LeasesByLevels):
             self.namespace.receiver(TOPOLOGY_QUEUE).connect_timeout = address.connect_timeout
             self.topology = TopologyLog(self.namespace, TOPOLOGY_QUEUE)
             self.registry = QueueRegistry(self.namespace, REGISTRY_QUEUE)
+        self._update_features()
 
-    @property
-    def size_is_expensive(self) -> bool:
-        """Whether `size` has to download the messages, for lack of the management API."""
-        return self.namespace.admin is None
+    def _update_features(self) -> None:
+        """Without the management API, which a denial disables, `size` downloads the messages."""
+        self.features = replace(self.features, size_is_expensive=self.namespace.admin is None)
 
     def _check_topology(self) -> None:
         if isinstance(self.topology, TopologyLog):
@@ -157,6 +158,7 @@ class ServiceBusDriver(LeasesByLevels):
             text = "Service Bus: queue {!r} conflicts with {!r}, because names are case-insensitive"
             raise DriverError(text.format(queue.name, other))
         self.namespace.create(queue.name)
+        self._update_features()
         if self.namespace.admin is not None:
             self._leasing.forget(queue.name)
 

@@ -50,6 +50,7 @@ class Sandbox:
         """Return a driver that uses the management API, as it does with the real service."""
         driver = self.driver(**options)
         driver.namespace.admin = self.management()
+        driver._update_features()
         return driver
 
     def management(self) -> Any:

@@ -91,6 +91,7 @@ def test_a_client_without_the_manage_right_uses_existing_queues(
     if goes_on:
         driver.declare(QueueInfo("q", {}))
         assert driver.namespace.admin is None
+        assert driver.features.size_is_expensive
     else:
         with pytest.raises(DriverError, match="no"):
             driver.declare(QueueInfo("q", {}))

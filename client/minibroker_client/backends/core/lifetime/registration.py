@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..calls import DriverCalls
-from ..driver import BackendFull, ClientRegistry, RegistryUnavailable
+from ..driver import BackendFull, ClientRegistry, RegistryUnavailable, SupportsRegistry
 from ..renewer import LeaseRenewer
 from ..shared import wall_clock
 
@@ -60,7 +60,8 @@ class Registration:
         self._calls, self._renewer = calls, renewer
         self.id = new_client_id()
         """The ID that marks the exclusive queues that this connection declares."""
-        self._registry: ClientRegistry | None = getattr(self._calls.driver, "registry", None)
+        driver = calls.driver
+        self._registry = driver.registry if isinstance(driver, SupportsRegistry) else None
         self._suspended: ClientRegistry | None = None
         """The registry while the backend is full. Each renewal tries to resume using it."""
         self.records: dict[str, set[str]] = {}
