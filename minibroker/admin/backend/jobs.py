@@ -6,9 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
-from minibroker_client.backends.postgresql.jobs import run_request
-from minibroker_client.backends.postgresql.postgresql_driver import PostgresDriver
-
 from ...jobs.requests import STATES, WAITING, JobRequest, Operation, parse_states
 from ...management.from_json import JsonObject
 from ...management.message_rows import RowFormat
@@ -37,10 +34,10 @@ def _purge(session: Session, name: str, _body: Row) -> Row:
 
 
 def _perform(session: Session, request: JobRequest) -> JobResult:
-    if not isinstance(session.remote.driver, PostgresDriver):
+    if not session.connection.has_job_requests:
         raise ValueError("a list of URLs for this command cannot include another backend")
     session.queue(request.queue)  # raises if it is missing
-    return run_request(session.connection, request)
+    return session.connection.run_job_request(request)
 
 
 JOB_ACTIONS: dict[str, Callable[[Session, str, Row], Row]] = {

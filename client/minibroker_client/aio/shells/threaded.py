@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from minibroker.wire.amqp import spec
 
 from ...backends.core.deadlines import NO_RESPONSE
+from ...backends.core.driver import Features, SupportsCountLimit
 from ...exceptions import ConnectionLost, MiniBrokerClientError, RecoverableConnectionError
 from ...lifecycle.publishes import PublishTracker
 from ...lifecycle.steps import MaybeAwaitable
@@ -26,8 +27,12 @@ from .base import Shell
 from .call_queue import CALL, GET, SEND, CallQueue
 
 if TYPE_CHECKING:
+    from minibroker.jobs.requests import JobRequest
+    from minibroker.model.contents import JobResult
+
     from ...backends.core.channel import RemoteChannel
     from ...backends.core.transport_connection import RemoteTransportConnection
+    from ...backends.postgresql.transactions import Target
     from ...backends.transport import RemoteTransport
 
 T = TypeVar("T")
@@ -220,7 +225,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
     @property
     def reason(self) -> Exception | None:
         """The backend's failure, if one has ended the connection."""
-        if (failure := self._inner.remote._error) is None:
+        if (failure := self._inner.remote.failure) is None:
             return None
         error = ConnectionLost(f"the connection was lost: {failure}")
         error.__cause__ = failure.__cause__
@@ -235,6 +240,21 @@ class ThreadedShell(Shell[ThreadedChannel]):
     def stores_declarations(self) -> bool:
         """Whether the backend stores the declarations, which it does not with `create=False`."""
         return not self._inner.remote.topology.is_local
+
+    @property
+    def features(self) -> Features:
+        """The backend's features and limits."""
+        return self._inner.remote.driver.features
+
+    @property
+    def lease_seconds(self) -> float:
+        """The duration of a lease that is not renewed."""
+        return self._inner.remote.driver.lease_seconds
+
+    @property
+    def has_job_requests(self) -> bool:
+        """Whether `run_job_request` is available."""
+        return self._inner.has_job_requests
 
     async def channel(self, listener: Listener) -> ThreadedChannel:
         """Open a channel."""
@@ -254,6 +274,19 @@ class ThreadedShell(Shell[ThreadedChannel]):
         """Nack a publish that the credentials do not allow, instead of ending the connection."""
         self._inner.remote.writes.nacks_denied = True
 
+    def admit_job_output(self) -> None:
+        """Mark the connection as a worker's, whose publishes a full backend should accept."""
+        self._inner.remote.writes.is_worker = True
+
+    def limit_counts(self, limit: int) -> None:
+        """Let the backend stop counting a queue's messages at `limit`, if that saves time."""
+        if isinstance(driver := self._inner.remote.driver, SupportsCountLimit):
+            driver.limit_counts(limit)
+
+    def mark_optional(self, queue: str) -> None:
+        """Let a full backend fail a queue's declaration with `QueueDoesNotFit`, not disconnect."""
+        self._inner.mark_optional(queue)
+
     def is_missing(self, queue: str) -> bool:
         """Return whether a consumed queue is known to be missing in the backend."""
         return self._inner.is_missing(queue)
@@ -265,6 +298,16 @@ class ThreadedShell(Shell[ThreadedChannel]):
     async def mark_draining(self, queue: str) -> None:
         """Record that only earlier releases publish to a delay queue, if that queue exists."""
         await self.call(partial(self._inner.mark_draining, queue))
+
+    async def run_job_request(self, request: JobRequest) -> JobResult:
+        """List or change jobs."""
+        return await self.call(partial(self._inner.run_job_request, request))
+
+    async def transaction_target(self, queue: str) -> Target:
+        """Describe a PostgreSQL queue for `transaction=`. Raises `NotFound` if it is missing."""
+        from ...backends.postgresql.transactions import find_target  # noqa: PLC0415 -- optional
+
+        return await self.call(partial(find_target, self._inner, queue))
 
     # -- Calls
 
@@ -320,9 +363,8 @@ class ThreadedShell(Shell[ThreadedChannel]):
             self._fetch_thread.start()
 
     def _fetch_until_closed(self) -> None:
-        remote = self._inner.remote
-        remote.fetcher.has_fetch_thread = True
-        wait = min(FETCH_TIMEOUT, remote.driver.features.longest_wait / 2)
+        self._inner.remote.fetcher.has_fetch_thread = True
+        wait = min(FETCH_TIMEOUT, self.features.longest_wait / 2)
         while not self._closing and not self._inner.closed:
             self._may_lease.wait()
             with suppress(MiniBrokerClientError):  # the error has closed the connection

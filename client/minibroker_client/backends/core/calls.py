@@ -18,6 +18,10 @@ T = TypeVar("T")
 logger = logging.getLogger("minibroker_client.remote.remote_connection")
 
 
+class NoRoom(PreconditionFailed):
+    """The channel error for `BackendFull`."""
+
+
 class Phase(Enum):
     """The shutdown phase of a connection. `closed` separately tracks its channels."""
 
@@ -102,4 +106,4 @@ def _with_channel_errors(function: Callable[..., T], arguments: tuple[Any, ...])
     except QueueForbidden as error:
         raise AccessRefused(str(error)) from error
     except BackendFull as error:
-        raise PreconditionFailed(str(error)) from error
+        raise NoRoom(str(error)) from error

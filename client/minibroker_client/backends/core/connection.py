@@ -135,6 +135,11 @@ class RemoteConnection(WaitableConnection):
 
     # -- Backend failures
 
+    @property
+    def failure(self) -> AMQPError | None:
+        """The error that has ended the connection, if there is one."""
+        return self._error
+
     def _close_reason(self) -> AMQPError:
         """Return the error that explains why the connection is closed."""
         return self._error or ConnectionForced("the connection is closed")

@@ -79,6 +79,9 @@ class Features:
         size_is_expensive: `size` downloads the messages, so `get` does not count them.
         counted_per_ms: The number of messages that `size` counts per millisecond, if it scans them.
             `get` then counts a long queue less often.
+        reports_deleted_queues: `put` reports a message whose queue another client has just deleted.
+            If false, a job's sender checks that the queue still exists.
+        redrive_policy: An operator can limit a queue's deliveries without the client's knowledge.
     """
 
     priority: bool = False
@@ -109,6 +112,10 @@ class Features:
     """Whether `size` downloads the messages."""
     counted_per_ms: int = 0
     """The number of messages that `size` scans per millisecond, or 0 if it does not scan."""
+    reports_deleted_queues: bool = False
+    """Whether `put` reports a message for a deleted queue, in `refused` or `deleted_queues`."""
+    redrive_policy: bool = False
+    """Whether a queue can have a delivery limit that is not among its arguments, as on SQS."""
 
 
 class QueueInfo(NamedTuple):

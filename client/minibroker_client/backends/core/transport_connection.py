@@ -3,19 +3,39 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
 
+from ...exceptions import PreconditionFailed
 from ...transport.base import Address, Listener
 from ...transport.model_channel import to_client_error
 from ...transport.model_connection import ModelConnection
+from .calls import NoRoom
 from .channel import RemoteChannel
 from .connection import RemoteConnection
 from .deadlines import TimedCalls, TimedReader
 from .fetch_plan import BRIEF_WAIT
 from .missing_queues import SupportsProvisioning
 from .topology import DRAINING, entity_key, marker_key
+
+if TYPE_CHECKING:
+    from minibroker.jobs.requests import JobRequest
+    from minibroker.model.contents import JobResult
+
+
+class QueueDoesNotFit(PreconditionFailed):
+    """The backend is too full for the declaration of a queue that is marked as optional."""
+
+
+@runtime_checkable
+class SupportsJobRequests(Protocol):
+    """Optional interface for drivers that can list and change jobs without leasing them."""
+
+    def run_job_request(self, remote: RemoteConnection, request: JobRequest) -> JobResult:
+        """Carry out a request on the driver's connection, whose lock the caller holds."""
+        ...
 
 
 class RemoteTransportConnection(ModelConnection):
@@ -85,7 +105,7 @@ class RemoteTransportConnection(ModelConnection):
             raise self.handle_error(error, "queue.declare") from error
 
     def mark_optional(self, queue: str) -> None:
-        """Keep the connection open if the backend is too full for a queue's declaration."""
+        """Let a full backend fail a queue's declaration with `QueueDoesNotFit`, not disconnect."""
         self.remote.vhost.optional_keys.add(entity_key("q", queue))
 
     def mark_draining(self, queue: str) -> None:
@@ -98,10 +118,29 @@ class RemoteTransportConnection(ModelConnection):
         except MiniBrokerError as error:
             raise self.handle_error(error, "queue.declare") from error
 
+    @property
+    def has_job_requests(self) -> bool:
+        """Whether `run_job_request` is available."""
+        return isinstance(self.remote.driver, SupportsJobRequests)
+
+    def run_job_request(self, request: JobRequest) -> JobResult:
+        """List or change jobs. A change is stored before this returns."""
+        remote = self.remote
+        assert isinstance(remote.driver, SupportsJobRequests)
+        try:
+            with remote.lock:
+                remote.topology.refresh(force=True)
+                return remote.driver.run_job_request(remote, request)
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "") from error
+
     def handle_error(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """Convert a broker error to a client exception. If the backend was lost, report why."""
-        if self.remote._error is not None and self.remote.closed:
-            return to_client_error(self.remote._error, method)
-        return super().handle_error(error, method, channel)
+        if self.remote.closed and (failure := self.remote.failure) is not None:
+            return to_client_error(failure, method)
+        converted = super().handle_error(error, method, channel)
+        if isinstance(error, NoRoom) and isinstance(converted, PreconditionFailed):
+            return QueueDoesNotFit(converted.reply_text, method)
+        return converted

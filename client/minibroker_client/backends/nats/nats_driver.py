@@ -37,6 +37,7 @@ FEATURES = Features(
     wake_up=True,
     max_message_size=MAX_STORED_BYTES,  # the server's `max_payload` is usually lower
     batch=250,
+    reports_deleted_queues=True,
 )
 PREFIX = "minibroker"
 PULL_RETRY_DELAY = 0.25

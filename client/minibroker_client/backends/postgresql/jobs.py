@@ -9,10 +9,10 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile
-from typing import NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from minibroker.core.contents.targets import to_work_queue
-from minibroker.errors import MiniBrokerError, PreconditionFailed
+from minibroker.errors import PreconditionFailed
 from minibroker.jobs.headers import ORIGINAL_QUEUE
 from minibroker.jobs.names import dead_queue
 from minibroker.jobs.requests import STATES, WAITING, JobRequest, JobState
@@ -27,8 +27,10 @@ from ..core.queue import RemoteQueue
 from ..core.transport_connection import RemoteTransportConnection
 from . import job_statements
 from .database import Parameter, Row, array, escape
-from .postgresql_driver import MAX_ID, PostgresDriver
-from .statements import encode_rows, parse_fields
+from .statements import MAX_ID, encode_rows, parse_fields
+
+if TYPE_CHECKING:
+    from .postgresql_driver import PostgresDriver
 
 T = TypeVar("T")
 PARAMETER = re.compile(r"\$([a-z_]+)")
@@ -45,22 +47,16 @@ class _Match(NamedTuple):
     is_retry: bool
 
 
-def run_request(connection: RemoteTransportConnection, request: JobRequest) -> JobResult:
-    """Carry out a request. A change is committed before this returns."""
-    remote = connection.remote
-    try:
-        with remote.lock:
-            remote.topology.refresh(force=True)
-            check_access(remote, request)
-            return _Request(remote, request).run()
-    except MiniBrokerError as error:
-        raise connection.handle_error(error, "") from error
+run_request = RemoteTransportConnection.run_job_request
 
 
-class _Request:
-    def __init__(self, remote: RemoteConnection, request: JobRequest) -> None:
-        assert isinstance(remote.driver, PostgresDriver)
-        self._remote, self._driver, self._request = remote, remote.driver, request
+class Request:
+    """One job request on a connection. Callers must hold the lock."""
+
+    def __init__(
+        self, remote: RemoteConnection, driver: PostgresDriver, request: JobRequest
+    ) -> None:
+        self._remote, self._driver, self._request = remote, driver, request
         self._values: dict[str, Parameter] = {
             "queue": escape(request.queue),
             "dead": escape(dead_queue(request.queue)),
@@ -70,6 +66,8 @@ class _Request:
         }
 
     def run(self) -> JobResult:
+        """Carry out the request, if the connection may access the queue."""
+        check_access(self._remote, self._request)
         match self._request.operation:
             case "list":
                 return self._read_one() if self._request.message_id else self._read_page()

@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import takewhile
+from typing import TYPE_CHECKING
 
 from ...transport.base import Address
 from ..core.driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
@@ -25,7 +26,14 @@ from .listener import Listener
 from .readiness import Readiness
 from .registry import PostgresRegistry
 from .schema import Schema
+from .statements import MAX_ID
 from .topology_table import PostgresTopology, digest
+
+if TYPE_CHECKING:
+    from minibroker.jobs.requests import JobRequest
+    from minibroker.model.contents import JobResult
+
+    from ..core.connection import RemoteConnection
 
 FEATURES = Features(
     priority=True,
@@ -34,8 +42,8 @@ FEATURES = Features(
     max_message_size=64 * MIB,
     batch=500,
     counted_per_ms=100,
+    reports_deleted_queues=True,
 )
-MAX_ID = 2**63 - 1
 
 
 class PostgresDriver:
@@ -80,6 +88,12 @@ class PostgresDriver:
     def run(self, statement: str, *parameters: Parameter) -> list[Row]:
         """Run and commit a statement on the driver's schema, and return its rows."""
         return self.database.run(self.schema.sql(statement), *parameters)
+
+    def run_job_request(self, remote: RemoteConnection, request: JobRequest) -> JobResult:
+        """List or change jobs. A change is committed before this returns."""
+        from .jobs import Request  # noqa: PLC0415 -- loads the broker's operations on messages
+
+        return Request(remote, self, request).run()
 
     # -- Queues
 

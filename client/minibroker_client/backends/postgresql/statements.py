@@ -15,6 +15,7 @@ from ..core.fields import PARSE_ERRORS, message_from_fields, message_to_fields
 from .database import DURABLE_COMMIT, Row, escape
 from .topology_table import STATE, VERSION
 
+MAX_ID = 2**63 - 1
 BATCH_SIZE = 2000
 """Rows to change per statement. A whole backlog could exceed the role's `statement_timeout`."""
 RELEASE_SIZE, MIN_RELEASE_SIZE = 500, 20

@@ -73,6 +73,8 @@ FEATURES = Features(
     refresh=5.0,
     registry_lifetime=300.0,
     recreation_delay=60.0,
+    reports_deleted_queues=True,
+    redrive_policy=True,
 )
 INVALID_MESSAGE_CODES = frozenset(
     {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue", "MissingParameter"}

@@ -42,7 +42,7 @@ def put_retry(channel, body, message_id="a"):
 def test_job_that_is_leased_during_cancel_is_not_reported_as_cancelled(
     client, channel, monkeypatch, attempt
 ):
-    delete = jobs._Request._delete
+    delete = jobs.Request._delete
 
     def lease_first(*arguments):
         monkeypatch.undo()
@@ -56,7 +56,7 @@ def test_job_that_is_leased_during_cancel_is_not_reported_as_cancelled(
         return delete(*arguments)
 
     client.send("jobs", "job", message_id="a")
-    monkeypatch.setattr(jobs._Request, "_delete", lease_first)
+    monkeypatch.setattr(jobs.Request, "_delete", lease_first)
     assert not client.cancel("jobs", "a")
     expected = {
         "continues": [("job", "running")],
