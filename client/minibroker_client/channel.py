@@ -34,8 +34,6 @@ from .lifecycle.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
     ChannelSource,
-    as_socket_channel,
-    directory_id_of,
     run,
 )
 from .lifecycle.unavailable import as_unavailable
@@ -44,7 +42,7 @@ from .protocol.deadlines import ReplyDeadline
 from .protocol.method_fields import body_bytes
 from .support.queue_arguments import to_rabbitmq_queue_arguments
 from .support.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
-from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
+from .transport.base import Arguments, ClientChannel, Declared, Delivery, Listener, Returned
 from .transport.property_records import to_field_table
 
 if TYPE_CHECKING:
@@ -95,7 +93,7 @@ class Channel:
         "reject",
     )  # fmt: skip
 
-    _transport: TransportChannel
+    _transport: ClientChannel
     """The current transport channel, which may be closed."""
     ack: Callable[..., None]
     nack: Callable[..., None]
@@ -162,7 +160,7 @@ class Channel:
         return self._lifecycle.transaction.enabled
 
     @property
-    def _usable_transport(self) -> TransportChannel:
+    def _usable_transport(self) -> ClientChannel:
         """The transport channel, reopened first if an error has closed it."""
         if self._lifecycle.state is _FAILED:
             self._reopen()
@@ -225,8 +223,8 @@ class Channel:
         lifecycle, state = self._lifecycle, None
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
-            raw = self._transport = cast("TransportChannel", lifecycle.transport)
-            self._directory_id = directory_id_of(raw)
+            raw = self._transport = cast("ClientChannel", lifecycle.transport)
+            self._directory_id = raw.directory_id
             self._window = lifecycle.batch_size or self._client._engine.settings.confirm_window
             self._send = self._choose_send(state)
             if state is _FAILED:
@@ -553,7 +551,7 @@ class Channel:
             return
         if self._client.capabilities._is_backend:  # it may wait for the confirm in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
-        elif confirm_timeout and (socket := as_socket_channel(self._transport)) is not None:
+        elif confirm_timeout and (socket := self._transport.socket_channel) is not None:
             socket.wait_while_blocked(timeout, record)  # `confirm_timeout` applies only after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self._send_confirmed(
@@ -579,11 +577,7 @@ class Channel:
             expected = publishes.expect_return(exchange, routing_key, body_bytes(body), record)
         try:
             number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-            if (
-                timeout is None
-                or confirm_timeout is not None
-                or not (socket := as_socket_channel(raw))
-            ):
+            if timeout is None or confirm_timeout is not None or not (socket := raw.socket_channel):
                 acked = raw.confirmed(number, confirm_timeout)
             else:
                 acked = socket.wait_unless_stalled(partial(raw.confirmed, number), timeout)
@@ -613,7 +607,7 @@ class Channel:
             self._lifecycle.publishes.expect_unawaited_return()
         raw.publish(exchange, routing_key, body, record, mandatory, timeout)
         if raw.unconfirmed >= self._window:
-            if timeout is not None and (socket := as_socket_channel(raw)):
+            if timeout is not None and (socket := raw.socket_channel):
                 wait = partial(raw.wait_for_answers, self._window // 2)
                 socket.wait_unless_stalled(wait, timeout)
             self.wait_for_confirms(self._window // 2)

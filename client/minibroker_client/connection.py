@@ -761,16 +761,12 @@ class Connection:
         Raises:
             RecoverableConnectionError: The connection is not open.
         """
-        interval: float = getattr(self._engine.transport_connection, "heartbeat", 0.0)
-        return interval
+        return self._engine.transport_connection.heartbeat
 
     @property
     def server_properties(self) -> Mapping[str, Any]:
         """The properties that an AMQP broker announced, such as `product` and `version`."""
-        said: Mapping[str, Any] = getattr(
-            self._engine.transport_connection, "server_properties", {}
-        )
-        return said
+        return self._engine.transport_connection.server_properties
 
     @property
     def qos_semantics_matches_spec(self) -> bool:

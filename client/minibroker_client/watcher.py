@@ -27,7 +27,7 @@ from .transport.wakeups import CallbackWakeup, SocketWakeup
 
 if TYPE_CHECKING:
     from .connection import Connection
-    from .transport.base import Connection as TransportConnection
+    from .transport.base import ClientConnection
 
 __all__ = ["Watcher"]
 
@@ -189,7 +189,7 @@ class Watcher:
         ):
             raise error
 
-    def _attach(self, transport: TransportConnection) -> None:
+    def _attach(self, transport: ClientConnection) -> None:
         self._detach()
         self._source = event_source(transport, self._wake)
         if self._source is None:

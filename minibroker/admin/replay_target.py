@@ -16,13 +16,12 @@ from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
 from minibroker_client.lifecycle.publishes import (
     Outcome,
-    PublishTracker,
     can_detect_unroutable,
     may_delay_by_declarations,
     outcome_of,
     with_reason,
 )
-from minibroker_client.transport.base import Listener, TransportChannel
+from minibroker_client.transport.base import ClientChannel, Listener
 
 from ..common.safe_text import safe_message
 from ..recording import Topology
@@ -97,7 +96,7 @@ class Target:
         self._capabilities = connection.capabilities
         self._channel = self._open_channel()
 
-    def _open_channel(self) -> TransportChannel:
+    def _open_channel(self) -> ClientChannel:
         channel = self.connection._engine.transport_connection.channel(
             Listener(self._returned, lambda _: None)
         )
@@ -196,7 +195,7 @@ class Target:
         elif outcome in {"forbidden", "refused"}:
             self._record_rejection(route, str(answer))
         elif outcome == "nacked":
-            reason = PublishTracker.of(self._channel).reason_for(number)
+            reason = self._channel.publish_tracker.reason_for(number)
             self._record_rejection(route, with_reason("nacked by the broker", reason))
         return outcome
 

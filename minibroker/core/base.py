@@ -105,9 +105,8 @@ class BrokerBase:
             self._lock,
             self.profile,
             timers=timers,
-            wall_clock=getattr(
-                self.clock, "wall", None
-            ),  # A manual clock has no separate wall time.
+            # The application may have written the clock, and `Clock` requires only `now`.
+            wall_clock=getattr(self.clock, "wall", None),  # A manual clock has no wall time.
             uptime=getattr(self.clock, "_uptime", lambda: None),
             work_batch_size=batch_size,
             memory_limit=memory_limit,

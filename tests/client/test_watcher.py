@@ -501,9 +501,8 @@ def test_a_forked_child_does_not_disturb_the_parent(start: Any, broker: Broker) 
 def test_a_transport_that_cannot_wake_a_loop_is_rejected(
     connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(
-        type(connection.connect()._engine.transport_connection), "add_wake_callback"
-    )
+    transport = connection.connect()._engine.transport_connection
+    monkeypatch.setattr(transport, "has_local_broker", False)
     for _ in range(2):
         with pytest.raises(NotImplementedError, match="drain_events in a worker thread"):
             connection.watch()

@@ -31,7 +31,7 @@ from ..lifecycle.missing_queues import (
 )
 from ..lifecycle.publishes import nack_error
 from ..lifecycle.reconnect import Backoff
-from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, directory_id_of, resolve
+from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..protocol.method_fields import body_bytes
@@ -157,7 +157,7 @@ class Channel:
     def _on_state_change(self) -> None:
         lifecycle = self._lifecycle
         self._transport = lifecycle.transport
-        self._directory_id = directory_id_of(self._transport)
+        self._directory_id = self._transport.directory_id
         self._shell = cast("Shell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()

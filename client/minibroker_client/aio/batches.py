@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, Literal, TypeAlias
 
 from ..exceptions import PublisherBlocked, PublisherRefused
-from ..lifecycle.publishes import MandatoryPublishes, PublishTracker, nack_error
+from ..lifecycle.publishes import MandatoryPublishes, nack_error
 from ..lifecycle.steps import ChannelIO, MaybeAwaitable
 from ..message import returned_error
 from .shells.base import Shell
@@ -49,7 +49,7 @@ class BatchPublisher:
     ) -> None:
         self._exchange, self._routing_key = exchange, routing_key
         self._shell, self._raw, self._mandatory = shell, raw, mandatory
-        self._publishes = PublishTracker.of(raw)
+        self._publishes = raw.publish_tracker
 
     async def publish(self, messages: Sequence[TrackedMessage], headers: Headers) -> None:
         """Publish messages and wait for their confirms, even while publishers are blocked.

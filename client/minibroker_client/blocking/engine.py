@@ -28,8 +28,7 @@ from ..lifecycle.recovery import ExclusiveQueueLocked
 from ..lifecycle.steps import run
 from ..protocol.deadlines import ReplyDeadline
 from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
-from ..transport.base import Address
-from ..transport.base import Connection as TransportConnection
+from ..transport.base import Address, ClientConnection
 from .ensuring import call_with_retries
 from .retry import RetryPolicy
 
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("minibroker_client.connection")
 
 
-class Lifecycle(ConnectionLifecycle[TransportConnection]):
+class Lifecycle(ConnectionLifecycle[ClientConnection]):
     """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
 
     watcher: Watcher | None = None
@@ -79,7 +78,7 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
         super().on_consumers_interrupted()
         self.wake_watcher()
 
-    def close(self) -> TransportConnection | None:
+    def close(self) -> ClientConnection | None:
         """End the lifecycle and its watcher, and return the transport for the caller to close."""
         if (watcher := self.watcher) is not None:
             watcher._stop()
@@ -131,7 +130,7 @@ class Engine:
         return *self.connection.recoverable_connection_errors, InternalError
 
     @property
-    def transport_connection(self) -> TransportConnection:
+    def transport_connection(self) -> ClientConnection:
         """The open transport connection. Raises `RecoverableConnectionError` if there is none."""
         return self.call_lifecycle().open_transport()
 
@@ -248,11 +247,11 @@ class Engine:
             self.connection.declared_entities.clear()
             self._establish(lifecycle, self.dial(timeout))
 
-    def dial(self, timeout: float | None = None) -> TransportConnection:
+    def dial(self, timeout: float | None = None) -> ClientConnection:
         """Open a transport connection to the current URL. Changes no state, so it needs no lock."""
-        return self.connection._transport.connect(self._address(timeout))
+        return cast("ClientConnection", self.connection._transport.connect(self._address(timeout)))
 
-    def adopt(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
+    def adopt(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
         """Restore all state on a transport from `dial`, unless another call has reconnected."""
         with self.lock:
             if lifecycle.connected or lifecycle.closed:
@@ -261,7 +260,7 @@ class Engine:
                 self.drop()
                 self._establish(lifecycle, transport)
 
-    def _establish(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
+    def _establish(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
         default = self.connection._default_channel
         if default is not None and not default._lifecycle.needs_reopening():
             self.connection._default_channel = None
@@ -338,12 +337,12 @@ class Engine:
 
     def explain_discards(self, error: Exception, queue: str | None = None) -> None:
         """Add a note to a timeout if a `memory://` broker has discarded the awaited messages."""
-        if explain := getattr(self.lifecycle.transport, "explain_discards", None):
-            explain(error, queue)
+        if (transport := self.lifecycle.transport) is not None:
+            transport.explain_discards(error, queue)
 
     def prepare_to_drain(
         self, lifecycle: Lifecycle, timeout: float | None = None
-    ) -> TransportConnection:
+    ) -> ClientConnection:
         """Connect if there is no transport, and restart the consumers of failed channels."""
         if lifecycle.transport is None:
             outage = self._outage
@@ -414,21 +413,21 @@ class Engine:
     def _attempt_recovery(self, whole: Outage, lifecycle: Lifecycle, timeout: float | None) -> None:
         """Make an attempt. On a backend, the outage lasts until the consumers have fetched."""
         self._attempt(lifecycle, timeout)
-        if check := getattr(lifecycle.transport, "check_consumers", None):
+        if (transport := lifecycle.transport) is not None:
             try:
-                check()
+                transport.check_consumers()
             except self.temporary_errors:
                 self._outage = whole
                 raise
 
     # -- Closing
 
-    def end_lifecycle(self) -> TransportConnection | None:
+    def end_lifecycle(self) -> ClientConnection | None:
         """Close the lifecycle and create another. Returns the transport for the caller to close."""
         ended, self.lifecycle, self._outage = self.lifecycle, Lifecycle(BLOCKING), None
         return ended.close()
 
-    def close_transport(self, transport: TransportConnection | None) -> None:
+    def close_transport(self, transport: ClientConnection | None) -> None:
         """Close a transport connection, ignoring connection errors."""
         if transport is not None:
             with suppress(*self.connection.connection_errors):  # it was already lost
@@ -447,6 +446,6 @@ class Engine:
         self.close_transport(self.lifecycle.disconnect())
 
 
-def is_open(transport: TransportConnection | None) -> bool:
+def is_open(transport: ClientConnection | None) -> bool:
     """Return whether a transport connection exists and is open."""
     return transport is not None and not transport.closed

@@ -22,12 +22,12 @@ from ..consumer import Consumer
 from ..lifecycle.channel import ChannelState
 from ..lifecycle.consumers import StartedConsumer, change_prefetch, has_delivery_limit
 from ..lifecycle.deliveries import DeliveryBuffer
-from ..lifecycle.steps import TRANSPORT_ERRORS, as_socket_channel, run
+from ..lifecycle.steps import TRANSPORT_ERRORS, run
 from ..message import ReceivedMessage, SettledMessage
 from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
 from ..queue import Queue
 from ..support.prefetching import ack_and_convert
-from ..transport.base import Delivery, Fetched, TransportChannel
+from ..transport.base import ClientChannel, Delivery, Fetched
 
 PULLING_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
@@ -170,7 +170,7 @@ class Puller:
         channel, buffer = self._channel, self._consumer._buffer
         if end is not None and end <= monotonic() and not channel._transport.closed:
             raise empty_error(channel, self._queue)
-        arrived: list[tuple[Delivery, TransportChannel]] = []
+        arrived: list[tuple[Delivery, ClientChannel]] = []
         tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
         deadline, is_waiting = ReplyDeadline(time_until(end)), True
 
@@ -216,8 +216,8 @@ class Puller:
             if not self._is_handled_by_draining():
                 raise
 
-    def _start(self, raw: TransportChannel, consumer: StartedConsumer, tag: str) -> None:
-        prefetch, socket = self._channel._lifecycle.prefetch, as_socket_channel(raw)
+    def _start(self, raw: ClientChannel, consumer: StartedConsumer, tag: str) -> None:
+        prefetch, socket = self._channel._lifecycle.prefetch, raw.socket_channel
         is_shared = self._channel._client.parameters.is_shared_directory
         if socket is not None and is_shared and not (prefetch or consumer.arguments):
             method = spec.BasicConsume(consumer.queue, tag, no_ack=consumer.no_ack)
@@ -230,7 +230,7 @@ class Puller:
             if not raw.closed:
                 run(change_prefetch(raw, ONE_AT_A_TIME, self._channel._lifecycle.prefetch))
 
-    def _abandon(self, tag: str, arrived: list[tuple[Delivery, TransportChannel]]) -> None:
+    def _abandon(self, tag: str, arrived: list[tuple[Delivery, ClientChannel]]) -> None:
         """End an interrupted wait. Its messages are requeued, or buffered in auto-ack mode."""
         unread: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
         for delivery, _ in () if self._auto_ack else arrived:

@@ -18,7 +18,7 @@ from minibroker.common.real_time import monotonic
 
 from ..exceptions import OperationalError
 from ..lifecycle.steps import TRANSPORT_ERRORS
-from ..transport.base import Connection as TransportConnection
+from ..transport.base import ClientConnection
 
 if TYPE_CHECKING:
     from .engine import Engine, Lifecycle
@@ -38,7 +38,7 @@ class Redialler:
         retry = engine.settings.background_retry
         self._outage = engine.recovery(retry, monotonic())
         self._longest_wait = 1.0 if retry.callbacks else inf
-        self._results: deque[TransportConnection | Exception | None] = deque()
+        self._results: deque[ClientConnection | Exception | None] = deque()
         """The outcome of an attempt, or `None` after one second of a longer delay."""
         self._closed = False
         self._schedule()

@@ -13,24 +13,29 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from minibroker.wire.amqp.spec import BasicQos, ConfirmSelect, ExchangeDeclare, QueueDeclare
 from minibroker.wire.native import BRIDGE_SOURCE
 
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
-from ..lifecycle.publishes import PublishTracker, can_detect_unroutable
+from ..lifecycle.publishes import can_detect_unroutable
 from ..lifecycle.reconnect import Outage
-from ..lifecycle.steps import as_socket_channel
 from ..settings.options import family_of
 from ..settings.parameters import Parameters
 from ..transport import is_end
-from ..transport.base import Connection as TransportConnection
-from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
+from ..transport.base import (
+    ClientChannel,
+    ClientConnection,
+    Delivery,
+    Listener,
+    PropertyValues,
+    Returned,
+)
+from ..transport.event_sources import LocalConnection
 from ..transport.property_records import to_field_table
 from .declaring import declare, probe_delayed_exchange
-from .extensions import Abortable, BridgeSource, SendBudget, extension_of
 from .link import BridgeLink
 from .locations import parameters_of
 from .loops import reject_self_loop
@@ -141,8 +146,8 @@ class End(ABC):
         self.connection = connection
         self.url = connection.as_uri()
         """The connection URL, without the password."""
-        self.raw: TransportChannel | None = None
-        self._transport: TransportConnection | None = None
+        self.raw: ClientChannel | None = None
+        self._transport: ClientConnection | None = None
         self._outage: Outage | None = None
 
     @property
@@ -184,7 +189,7 @@ class End(ABC):
         self._outage = None
 
     @abstractmethod
-    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
+    def _open_channel(self, transport: ClientConnection) -> ClientChannel:
         """Open the channel and prepare it for use."""
 
     def close(self) -> None:
@@ -211,8 +216,7 @@ class End(ABC):
 
     def abort(self) -> None:
         """Abort the connection, so that calls blocked on it raise an error. Thread-safe."""
-        transport = extension_of(self._transport, Abortable)
-        if transport is not None:
+        if (transport := self._transport) is not None:
             with suppress(*ERRORS):
                 transport.abort()
 
@@ -233,14 +237,14 @@ class End(ABC):
             raise EndFailed(self, error) from error
 
     @property
-    def transport(self) -> TransportConnection:
+    def transport(self) -> ClientConnection:
         """The transport connection. Raises `EndFailed` if this end is not open."""
         if self._transport is None:
             raise EndFailed(self, ConnectionError("the connection is not open"))
         return self._transport
 
     @property
-    def channel(self) -> TransportChannel:
+    def channel(self) -> ClientChannel:
         """The transport channel. Raises `EndFailed` if this end is not open."""
         if self.raw is None:
             raise EndFailed(self, ConnectionError("the connection is not open"))
@@ -264,8 +268,9 @@ class SourceEnd(End):
             options["client_properties"] = {**properties, BRIDGE_SOURCE: True}
         self.inbox: deque[Delivery] = deque()
         """Deliveries that have been received but not processed yet."""
-        self._query_channel: TransportChannel | None = None
-        self._send_budget: SendBudget | None = None
+        self._query_channel: ClientChannel | None = None
+        self._local: LocalConnection | None = None
+        """The connection, if the source is an in-process broker, which has a send budget."""
         self._cancelled = False
         self._consumer: str | None = None
         self._acks = AckTracker()
@@ -286,15 +291,15 @@ class SourceEnd(End):
         """Whether the reply to a request may have to wait for a backlog of unread deliveries."""
         # A local socket is read quickly, but an older broker process delivers after a cancel.
         is_cheap_to_read = self.has_entry_info and not self.is_remote
-        return self.unread and self._send_budget is None and not is_cheap_to_read
+        return self.unread and self._local is None and not is_cheap_to_read
 
-    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
+    def _open_channel(self, transport: ClientConnection) -> ClientChannel:
         self.inbox.clear()
         self._cancelled = self.unread = False
         self._consumer = None
-        self._send_budget = extension_of(transport, SendBudget)
-        if (in_process := extension_of(transport, BridgeSource)) is not None:
-            in_process.mark_bridge_source()
+        self._local = cast("LocalConnection", transport) if transport.has_local_broker else None
+        if self._local is not None:
+            self._local.mark_bridge_source()  # it has no client properties to identify a bridge
         capabilities = self.connection.capabilities
         # Queries use a separate channel, because an error closes the channel.
         self._query_channel = transport.channel(Listener())
@@ -318,7 +323,7 @@ class SourceEnd(End):
         if self._consumer is None:
             self._call(self._consume, self.channel)
 
-    def _consume(self, channel: TransportChannel) -> None:
+    def _consume(self, channel: ClientChannel) -> None:
         if self.connection.capabilities.prefetch:
             channel.call(BasicQos(prefetch_count=min(2 * self._link.confirm_window, MAX_PREFETCH)))
         self._refill_send_budget(self._link.held_bytes)
@@ -329,8 +334,8 @@ class SourceEnd(End):
 
         Other transports have no such limit. Their excess deliveries wait in the socket.
         """
-        if self._send_budget is not None:
-            self._send_budget.refill_send_budget(room)
+        if self._local is not None:
+            self._local.refill_send_budget(room)
 
     def pause(self) -> None:
         """Cancel the consumer until `consume` is called again. Does nothing for an MQTT source.
@@ -469,7 +474,7 @@ class TargetEnd(End):
         self.round_trip_time = 0.0
         """The duration of one small request, in seconds, measured when the channel was opened."""
 
-    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
+    def _open_channel(self, transport: ClientConnection) -> ClientChannel:
         # Report returns immediately: a confirm that has been read is acted on even if the
         # connection is never drained again.
         self._returns, self._is_delayed = deque(), None
@@ -522,7 +527,7 @@ class TargetEnd(End):
         """
         if not self._returns or self.raw is None:
             return
-        tracker = PublishTracker.of(self.raw)
+        tracker = self.raw.publish_tracker
         tracker.expect_unawaited_return()  # the link forgets its publishes if the source is lost
         expected = {
             each: tracker.expect_return(
@@ -544,12 +549,12 @@ class TargetEnd(End):
 
         Call this once per nack, after `answer`.
         """
-        reason = PublishTracker.of(self.channel).take_permanent_reason(number)
+        reason = self.channel.publish_tracker.take_permanent_reason(number)
         return UnfitMessage(reason) if isinstance(reason, str) else reason
 
     def nack_reason(self, number: int) -> str:
         """Return the reason for a nack, or an empty string."""
-        return PublishTracker.of(self.channel).reason_for(number)
+        return self.channel.publish_tracker.reason_for(number)
 
     def publish(self, outgoing: OutgoingMessage) -> None:
         """Publish a message and store its publish sequence number in `outgoing.number`.
@@ -589,7 +594,7 @@ class TargetEnd(End):
         return self._is_delayed
 
     def _publish_when_unblocked(self, message: tuple[str, str, bytes, PropertyValues, bool]) -> int:
-        socket = as_socket_channel(self.channel)
+        socket = self.channel.socket_channel
         if socket is None:
             return self.channel.publish(*message, BLOCKED_TIMEOUT)
         # A timeout for `publish` would also apply to a slow link, which may stall for much longer.

@@ -20,7 +20,6 @@ from minibroker.common.publish_roles import Handling
 from ..exceptions import AccessRefused
 from ..lifecycle.publishes import outcome_of, with_reason
 from ..lifecycle.reconnect import Backoff
-from ..lifecycle.steps import directory_id_of
 from ..transport import is_end
 from ..transport.base import Delivery
 from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
@@ -204,7 +203,7 @@ class Forwarder:
                 self._retry_nacked()
             self._check_confirms()
             self._report_health()
-            with Handling(directory_id_of(source.raw)):
+            with Handling("" if source.raw is None else source.raw.directory_id):
                 published = self._publish()
             if not published and not settled:
                 self._wait_for_work()

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import cast
 
-from ..transport.base import Connection as TransportConnection
+from ..transport.base import ClientConnection
+from ..transport.event_sources import LocalConnection
 from ..transport.nonblocking import wait_for_any
 from ..transport.wakeups import SocketWakeup
-from .extensions import Selectable, WakeCallbacks, extension_of
 
 
 class IdleWait:
@@ -19,29 +20,28 @@ class IdleWait:
 
     def __init__(self) -> None:
         self._wakeup: SocketWakeup | None = None
-        self._watched: Sequence[TransportConnection] = ()
+        self._watched: Sequence[ClientConnection] = ()
 
-    def wait(self, connections: Sequence[TransportConnection], seconds: float) -> bool:
+    def wait(self, connections: Sequence[ClientConnection], seconds: float) -> bool:
         """Wait up to `seconds` until a connection may have input. Drain them all between calls.
 
         Returns:
             `False`, without waiting, if a connection cannot report its input and must be polled.
         """
-        local = [extension_of(each, WakeCallbacks) for each in connections]
-        remote = [extension_of(each, Selectable) for each in connections]
-        if any(pair == (None, None) for pair in zip(local, remote, strict=True)):
+        remote = [each for each in connections if not each.has_local_broker]
+        sockets = [socket for each in remote if (socket := each.idle_wait()) is not None]
+        if len(sockets) < len(remote):
             return False
         try:
             wakeup = self._wakeup = self._wakeup or SocketWakeup()
         except OSError:  # no descriptor is left
             return False
         if connections != self._watched:
-            for connection, each in zip(connections, local, strict=True):
-                if each is not None and connection not in self._watched:
-                    each.add_wake_callback(wakeup.set)
+            for each in connections:
+                if each.has_local_broker and each not in self._watched:
+                    cast("LocalConnection", each).add_wake_callback(wakeup.set)
             self._watched = connections
             return True  # earlier input and an earlier `interrupt` have not set the wake-up
-        sockets = [each.idle_wait() for each in remote if each is not None]
         seconds = min([seconds, *(limit for _, limit in sockets)])
         with suppress(OSError, ValueError):  # a socket was closed, which `drain` reports
             wait_for_any([wakeup.fileno(), *(file for file, _ in sockets)], seconds)

@@ -177,7 +177,7 @@ class ChannelLifecycle:
         if self.closed:
             self.facade._discard_transport(channel)
             return
-        publishes = PublishTracker.of(channel)
+        publishes = channel.publish_tracker
         if is_replacement:
             publishes.take_over(self.publishes, self.facade._count_lost_publishes())
         self.transport, self.source, self.publishes = channel, source, publishes

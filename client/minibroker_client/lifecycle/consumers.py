@@ -22,7 +22,6 @@ from .steps import (
     ChannelIO,
     MaybeAwaitable,
     SocketChannel,
-    as_socket_channel,
     resolve,
 )
 from .topology import Topology
@@ -211,7 +210,7 @@ class Consumers:
             return None
         if declared.arguments.get("x-delivery-limit") in range(consumer.limit + 1):
             return None  # the message that `_await_acks` fetches could exceed the limit
-        return None if consumer.no_ack or channel.closed else as_socket_channel(channel)
+        return None if consumer.no_ack or channel.closed else channel.socket_channel
 
     def _forget(self, tag: str) -> None:
         """Remove a cancelled consumer, and an auto-delete queue that has no other consumer."""

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Protocol, TypeVar
 
 from ..transport.base import Delivery
-from .steps import TRANSPORT_ERRORS, ChannelIO, as_socket_channel, resolve
+from .steps import TRANSPORT_ERRORS, ChannelIO, resolve
 
 
 class BufferedMessage(Protocol):
@@ -94,11 +94,11 @@ class DeliveryBuffer(deque[M]):
 
 
 async def _requeue(channel: ChannelIO, deliveries: list[Delivery]) -> None:
-    tags, socket = [each.tag for each in deliveries], as_socket_channel(channel)
+    tags, socket = [each.tag for each in deliveries], channel.socket_channel
     if not (tags and socket is not None and socket.may_refuse_nack(deliveries[0])):
         # Call it even without tags, because a backend defers other requeues until then.
         await resolve(channel.requeue_unseen(tags))
-    elif getattr(deliveries[0].consumer, "has_offset", False):
+    elif socket.has_stream_offset(deliveries[0]):
         for tag in socket.unsettled(tags):  # an ack does not remove a message from a stream
             channel.ack(tag)
     # Otherwise the queue may not be a stream, so they stay unacked until the channel closes.

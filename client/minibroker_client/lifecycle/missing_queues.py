@@ -15,7 +15,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from ..support.reply_texts import is_queue_unavailable
 from .channel import ChannelLifecycle
 from .reconnect import Backoff
-from .steps import TRANSPORT_ERRORS, MaybeAwaitable, as_socket_channel, resolve
+from .steps import TRANSPORT_ERRORS, MaybeAwaitable, resolve
 from .topology import Topology
 
 logger = logging.getLogger("minibroker_client.lifecycle.channel")
@@ -27,7 +27,7 @@ def needs_node_check(channel: ChannelLifecycle, tag: str, recovers: bool) -> boo
     """Return whether a cancelled consumer should wait if its queue's node turns out to be down."""
     if not recovers and tag in channel.consumers.cancel_callbacks:
         return False  # the application's `on_cancel` callback handles that case too
-    socket = as_socket_channel(channel.transport)
+    socket = channel.transport.socket_channel
     return tag in channel.consumers.active and socket is not None and socket.may_be_clustered()
 
 

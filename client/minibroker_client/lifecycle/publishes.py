@@ -21,7 +21,6 @@ from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
 
 from ..exceptions import AccessRefused, MessageNacked, RecoverableConnectionError
 from ..transport.base import Capabilities, PropertyValues, Returned
-from .steps import ChannelIO
 
 Waiter: TypeAlias = Callable[[bool], None]
 """A one-shot callback. It receives `True` if the awaited confirms arrived, `False` if they never
@@ -138,12 +137,6 @@ class PublishTracker:
         """Whether the channel has had a mandatory publish that is not in `_mandatory`."""
         self._returns_lock = RLock()
         """Protects `_mandatory`. It is never held during a wait or a callback."""
-
-    @classmethod
-    def of(cls, channel: ChannelIO) -> PublishTracker:
-        """Return a transport channel's tracker, or a new one if it tracks confirms by itself."""
-        tracker = getattr(channel, "confirms", None)
-        return tracker if isinstance(tracker, cls) else cls()
 
     def record_reason(self, number: int, reason: str | AccessRefused, is_permanent: bool) -> None:
         """Record why a publish is nacked. Only backends and MQTT give a reason."""
@@ -265,6 +258,10 @@ class PublishTracker:
         nacked = number in self._nacked
         self._nacked.discard(number)
         return not nacked
+
+    def answer(self, number: int) -> bool | None:
+        """Return `None` for an unconfirmed publish, and otherwise the result of `take`."""
+        return None if number in self.outstanding else self.take(number)
 
     def take_nacked(self) -> list[int]:
         """Return and clear the nacked sequence numbers, in ascending order."""

@@ -14,7 +14,7 @@ from typing import Any, Protocol, Self, TypeAlias, TypeVar, cast
 from minibroker.wire.amqp import spec
 
 from ..exceptions import MiniBrokerClientError
-from ..transport.base import Arguments, Delivery, Fetched, Listener, PropertyValues
+from ..transport.base import Arguments, ChannelExtras, Delivery, Fetched, Listener, PropertyValues
 
 T = TypeVar("T")
 MaybeAwaitable: TypeAlias = Awaitable[T] | T
@@ -42,7 +42,7 @@ async def resolve(value: MaybeAwaitable[T]) -> T:
     return cast("T", await value if isawaitable(value) else value)
 
 
-class ChannelIO(Protocol):
+class ChannelIO(ChannelExtras, Protocol):
     """A `TransportChannel` whose calls may return awaitables. See that class for the contract."""
 
     @property
@@ -196,8 +196,12 @@ class SocketChannel(Protocol):
         """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
         ...
 
-    def may_refuse_nack(self, delivery: Delivery) -> bool:
+    def may_refuse_nack(self, delivery: Any) -> bool:
         """Return whether nacking a delivery might make the broker close the connection."""
+        ...
+
+    def has_stream_offset(self, delivery: Any) -> bool:
+        """Return whether a delivery's consumer was started with an explicit stream offset."""
         ...
 
     def has_prefetched(self, tag: str) -> bool:
@@ -207,18 +211,3 @@ class SocketChannel(Protocol):
     def unsettled(self, tags: Sequence[int]) -> list[int]:
         """Return the delivery tags that can still be settled."""
         ...
-
-
-def directory_id_of(channel: object) -> str:
-    """Return the ID of the data directory behind a transport channel, or an empty string."""
-    return getattr(channel, "directory_id", "")
-
-
-def as_socket_channel(channel: ChannelIO) -> SocketChannel | None:
-    """Return the socket channel behind a transport channel, or `None` if there is none.
-
-    This reads an optional attribute instead of testing the class, because a third-party transport
-    may wrap a built-in channel and forward its attributes.
-    """
-    found: SocketChannel | None = getattr(channel, "socket_channel", None)
-    return found

@@ -11,7 +11,7 @@ from ..lifecycle.reconnect import Outage
 from ..lifecycle.steps import MaybeAwaitable, run
 from ..lifecycle.topology import Topology
 from ..settings.records import RetrySettings, Settings
-from ..transport.base import Capabilities, Listener, PropertyValues, Returned
+from ..transport.base import Capabilities, ChannelExtras, Listener, PropertyValues, Returned
 
 Recovery: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 """A part of sending that needs replies from the broker, such as opening a channel."""
@@ -46,7 +46,7 @@ class Waiter(Protocol):
         """End the wait, with the error that was claimed, if any."""
 
 
-class SendingChannel(Protocol):
+class SendingChannel(ChannelExtras, Protocol):
     """The part of a `TransportChannel` that sends stored messages."""
 
     @property

@@ -15,7 +15,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
 
 from ..exceptions import LeaseLost, RecoverableConnectionError
-from ..transport.base import Listener, TransportChannel, answer_to, name_of
+from ..lifecycle.publishes import PublishTracker
+from ..transport.base import ClientChannel, Listener, TransportChannel, answer_to, name_of
 from ..transport.property_records import checked_record
 
 _DEFERRED = frozenset({
@@ -33,6 +34,11 @@ class OfflineChannel:
     channel_id = 0
     unconfirmed = 0
     highest_tag = 0
+    directory_id = ""
+    socket_channel = None
+
+    def __init__(self) -> None:
+        self.publish_tracker = PublishTracker()
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a lost channel."""
@@ -101,7 +107,7 @@ class OfflineChannel:
 class OfflineConnection:
     """A stand-in for a transport connection, which only opens offline channels."""
 
-    def channel(self, listener: Listener) -> TransportChannel:
+    def channel(self, listener: Listener) -> ClientChannel:
         """Open an offline channel."""
         return OfflineChannel()
 

@@ -18,19 +18,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import cast
 
 from minibroker.common.real_time import monotonic
 
 from ..exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
 from ..lifecycle.publishes import (
     MandatoryPublishes,
-    PublishTracker,
     can_detect_unroutable,
     may_delay_by_declarations,
     outcome_of,
 )
-from ..lifecycle.steps import ChannelIO, as_socket_channel, resolve
+from ..lifecycle.steps import resolve
 from ..protocol.shell import SendTimeout
 from ..transport.background import background
 from ..transport.base import Listener, Returned
@@ -71,8 +69,7 @@ class ConfirmChannel:
         """Open the transport channel. Call this first."""
         listener = Listener(self._on_returned, at_once=True)
         self.raw = await resolve(host.open_channel(lifecycle, listener))
-        raw = cast("ChannelIO", self.raw)  # both functions only read an optional attribute
-        self.tracker, self.socket = PublishTracker.of(raw), as_socket_channel(raw)
+        self.tracker, self.socket = self.raw.publish_tracker, self.raw.socket_channel
         self.attempts: dict[int, Attempt] = {}
         """The publishes whose confirm has not been processed, by sequence number."""
         self.exchanges = {""}

@@ -247,7 +247,7 @@ class AMQPConnection(ProtocolConnection):
             return self._deliver(channel, data, at, at + 7 + size)
         if code == ACK and size == 13 and data[at + 20] == FRAME_END:
             tag, bits = _read_tag(data, at + 11)
-            channel.confirms.record_confirm(tag, bool(bits & 1), True)
+            channel.publish_tracker.record_confirm(tag, bool(bits & 1), True)
             return at + 21
         return at
 

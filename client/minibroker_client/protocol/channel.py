@@ -33,7 +33,7 @@ from . import deadlines
 from .deadlines import ReplyTimeout
 from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .method_fields import validate_fields
-from .replies import close_error, pop_pending
+from .replies import close_error, consumer_tag_of, pop_pending
 from .shell import PendingAnswer, answered, stall_error
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class ProtocolChannel(ReleasedMethods):
         self._page_parts: list[bytes] = []
         """The beginning of a page of jobs that exceeds one frame."""
         self.consumers: dict[str, Subscription] = {}
-        self.confirms = PublishTracker()
+        self.publish_tracker = PublishTracker()
         self.confirming = False
         self.tag_offset = 0
         """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
@@ -121,7 +121,7 @@ class ProtocolChannel(ReleasedMethods):
     @property
     def unconfirmed(self) -> int:
         """The number of publishes that the broker has not confirmed yet."""
-        return len(self.confirms.outstanding)
+        return len(self.publish_tracker.outstanding)
 
     @property
     def highest_tag(self) -> int:
@@ -155,7 +155,7 @@ class ProtocolChannel(ReleasedMethods):
     ) -> PendingAnswer:
         """Queue a method that expects a reply, and return the pending reply."""
         method = validate_fields(method)
-        pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
+        pending = PendingAnswer(name_of(method), convert, consumer_tag_of(method))
         return self._put_request(self.connection.encode(self.number, method), pending)
 
     def _put_request(self, data: bytes, pending: PendingAnswer) -> PendingAnswer:
@@ -227,8 +227,8 @@ class ProtocolChannel(ReleasedMethods):
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of one publish. See `TransportChannel`."""
-        when = partial(self.confirms.when_confirmed, number)
-        return self._wait(when, partial(self.confirms.take, number), timeout)
+        when = partial(self.publish_tracker.when_confirmed, number)
+        return self._wait(when, partial(self.publish_tracker.take, number), timeout)
 
     def probe(self) -> Any:
         """Raise `TimeoutError` if a confirm is late because the broker has stopped reading.
@@ -260,16 +260,17 @@ class ProtocolChannel(ReleasedMethods):
 
         See `TransportChannel`.
         """
-        return None if self.confirms.is_pending(number) else self.confirms.take(number)
+        return self.publish_tracker.answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> Any:
         """Wait until at most `outstanding` publishes are unconfirmed. See `TransportChannel`."""
-        return self._wait(partial(self.confirms.when_at_most, outstanding), lambda: None, timeout)
+        when = partial(self.publish_tracker.when_at_most, outstanding)
+        return self._wait(when, lambda: None, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> Any:
         """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
-        when = partial(self.confirms.when_at_most, outstanding)
-        return self._wait(when, self.confirms.take_nacked, timeout)
+        when = partial(self.publish_tracker.when_at_most, outstanding)
+        return self._wait(when, self.publish_tracker.take_nacked, timeout)
 
     def _wait(
         self, when: Callable[[Waiter], None], result: Callable[[], Any], timeout: float | None
@@ -288,12 +289,12 @@ class ProtocolChannel(ReleasedMethods):
         with self.connection.guard:
             when(waiter)
             if self.closed:
-                self.confirms.abandon()
+                self.publish_tracker.abandon()
         try:
             return self.connection.shell.perform(pending, timeout)
         except BaseException:
             with self.connection.guard:
-                self.confirms.remove_waiter(waiter)
+                self.publish_tracker.remove_waiter(waiter)
             raise
 
     # -- Consuming
@@ -437,6 +438,10 @@ class ProtocolChannel(ReleasedMethods):
             return False
         return STREAM_OFFSET in (delivery.properties.headers or {})
 
+    def has_stream_offset(self, delivery: SocketDelivery) -> bool:
+        """Return whether a delivery's consumer was started with an explicit stream offset."""
+        return delivery.consumer is not None and delivery.consumer.has_offset
+
     def has_prefetched(self, tag: str) -> bool:
         """Return whether the inbox holds a prefetched delivery for this consumer."""
         with self.connection.guard:
@@ -541,7 +546,7 @@ class ProtocolChannel(ReleasedMethods):
         match method:
             case spec.BasicAck() | spec.BasicNack():
                 ok = type(method) is spec.BasicAck
-                self.confirms.record_confirm(method.delivery_tag, method.multiple, ok)
+                self.publish_tracker.record_confirm(method.delivery_tag, method.multiple, ok)
             case spec.BasicCancel():
                 tag = method.consumer_tag
                 connection.inbox.append(
@@ -644,13 +649,13 @@ class ProtocolChannel(ReleasedMethods):
         ones get a generic "channel is closed" error.
         """
         waiting, self.waiting = self.waiting, deque()
-        method = getattr(error, "method", "")
+        method = error.method if isinstance(error, exceptions.AMQPError) else ""
         awaited = [each for each in waiting if not each.abandoned]
         recipient = next((each for each in awaited if each.method == method), None)
         if (
             recipient is None
             and awaited
-            and not (method == "basic.publish" and self.confirms.has_waiters)
+            and not (method == "basic.publish" and self.publish_tracker.has_waiters)
         ):
             recipient = awaited[0]
         self.error = error if recipient is None else None
@@ -659,7 +664,7 @@ class ProtocolChannel(ReleasedMethods):
                 "the channel is closed", pending.method
             )
             pending.fail(error if pending is recipient else closed_error)
-        self.confirms.abandon()  # the first confirm waiter receives the error
+        self.publish_tracker.abandon()  # the first confirm waiter receives the error
         reported = self.error is None
         self.error = None
         return reported

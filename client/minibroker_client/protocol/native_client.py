@@ -360,7 +360,7 @@ class NativeConnection(ProtocolConnection):
             if code == BASIC_ACK and len(fields) == 2:
                 tag, multiple = fields
                 if type(tag) is int and tag >= 0 and type(multiple) is bool:
-                    channel.confirms.record_confirm(tag, multiple, True)
+                    channel.publish_tracker.record_confirm(tag, multiple, True)
                     return
             elif code == CHANNEL_FLOW_OK and len(fields) == 1 and fields[0] is True:
                 pop_pending(channel.waiting, _RECEIPT).succeed(_RECEIPT)

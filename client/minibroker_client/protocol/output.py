@@ -27,7 +27,7 @@ class SendingChannel(Protocol):
 
     number: int
     closed: bool
-    confirms: PublishTracker
+    publish_tracker: PublishTracker
 
     def _closed_error(self) -> Exception: ...
 
@@ -88,7 +88,7 @@ class OutputBuffer:
             raise channel._closed_error()
         number = 0
         if confirming:
-            confirms = channel.confirms
+            confirms = channel.publish_tracker
             number = confirms.last = confirms.last + 1
             confirms.outstanding[number] = None
         else:
@@ -109,7 +109,7 @@ class OutputBuffer:
             self.flush_batch()
         if channel.closed:
             raise channel._closed_error()
-        confirms = channel.confirms
+        confirms = channel.publish_tracker
         number = confirms.last = confirms.last + 1
         confirms.outstanding[number] = None
         if self.batch and self._batch_route is route:

@@ -14,10 +14,17 @@ from ..transport.base import (
 )
 from .shell import PendingAnswer
 
+_CONSUMER_METHODS = spec.BasicConsume, spec.BasicConsumeOk, spec.BasicCancel, spec.BasicCancelOk
+
 
 @cache
 def _request_name(reply: type) -> str:
     return spec.method_name(*spec.LAYOUTS[reply][:2]).rpartition("-")[0]
+
+
+def consumer_tag_of(method: MethodRecord) -> str:
+    """Return the consumer tag of a request or reply, or an empty string if it has none."""
+    return method.consumer_tag if isinstance(method, _CONSUMER_METHODS) else ""
 
 
 def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
@@ -25,9 +32,10 @@ def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingA
 
     RabbitMQ may answer consume, cancel and commit after methods that were sent later.
     """
-    asked, tag = _request_name(type(answer)), getattr(answer, "consumer_tag", "")
+    asked = _request_name(type(answer))
     if len(waiting) == 1 and waiting[0].method == asked:
         return waiting.popleft()
+    tag = consumer_tag_of(answer)
     for place in range(len(waiting)):  # a signal handler may append during the loop
         pending = waiting[place]
         if pending.method == asked and pending.tag in {tag, ""}:

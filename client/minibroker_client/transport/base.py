@@ -18,13 +18,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from importlib import import_module
-from typing import Any, NamedTuple, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeAlias
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import QueueDeclareOk as Declared
 from minibroker.wire.properties import Properties as PropertyValues
 
 from .renamed import CHANNEL_NAMES, with_old_names
+
+if TYPE_CHECKING:
+    from ..lifecycle.publishes import PublishTracker
+    from ..lifecycle.steps import SocketChannel
 
 __all__ = [
     "Address",
@@ -712,6 +716,77 @@ class EmbeddedBroker(Protocol):
         Returns:
             The broker's connection object.
         """
+        ...
+
+
+# -- The members that the client uses beyond the released interface. Built-in transports declare
+# them, and `released` supplies the defaults for third-party ones.
+
+
+class ChannelExtras(Protocol):
+    """The internal members of every transport channel, whether it blocks or not."""
+
+    publish_tracker: PublishTracker
+    """The channel's publishes. A third-party channel records no confirms in it."""
+
+    @property
+    def directory_id(self) -> str:
+        """The ID of the broker's data directory, or an empty string."""
+        ...
+
+    @property
+    def socket_channel(self) -> SocketChannel | None:
+        """The socket channel behind this one, which may be a third-party wrapper, or `None`."""
+        ...
+
+
+class ConnectionExtras(Protocol):
+    """The internal members of every transport connection, with their defaults."""
+
+    has_local_broker: bool = False
+    """Whether the connection has the members of `event_sources.LocalConnection`."""
+    has_socket_reader: bool = False
+    """Whether the connection has the members that `event_sources.SocketSource` uses."""
+
+    @property
+    def heartbeat(self) -> float:
+        """The negotiated heartbeat interval in seconds, or 0 without heartbeats."""
+        return 0.0
+
+    @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The properties that the broker sent during the handshake."""
+        return {}
+
+    def idle_wait(self) -> tuple[int, float] | None:
+        """Return the descriptor to wait on, and the seconds until `drain` is due without input.
+
+        Returns `None` unless all input arrives on one socket.
+        """
+        return None
+
+    def abort(self) -> None:
+        """Make the calls that are blocked on the connection raise, if possible. Thread-safe."""
+        return
+
+    def check_consumers(self) -> None:
+        """Raise if the consumers cannot work although they have started, as on a backend."""
+        return
+
+    def explain_discards(self, error: Exception, queue: str | None) -> None:
+        """Add a note to a timeout if a `memory://` broker has discarded the awaited messages."""
+        return
+
+
+class ClientChannel(TransportChannel, ChannelExtras, Protocol):
+    """A blocking transport channel, as the client receives it."""
+
+
+class ClientConnection(Connection, ConnectionExtras, Protocol):
+    """A blocking transport connection, as the client receives it."""
+
+    def channel(self, listener: Listener) -> ClientChannel:
+        """Open a channel."""
         ...
 
 

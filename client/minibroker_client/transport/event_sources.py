@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from minibroker.errors import BrokerElsewhere
 
-from .base import Connection
+from .base import ClientConnection
 from .wakeups import SocketWakeup
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ SEND_BUDGET = 256 << 10
 """Bytes that an in-process broker may deliver ahead, so that a long queue is loaded in parts."""
 
 
-class LocalConnection(Connection, Protocol):
-    """The members of `MemoryConnection` that a `LocalSource` uses."""
+class LocalConnection(ClientConnection, Protocol):
+    """The members of `MemoryConnection` that a `LocalSource` and a bridge use."""
 
     inner: Any
 
@@ -34,6 +34,9 @@ class LocalConnection(Connection, Protocol):
 
     def refill_send_budget(self, room: int) -> None:
         """Allow `room` more bytes of deliveries."""
+
+    def mark_bridge_source(self) -> None:
+        """Let `drop_oldest` drop the deliveries that this connection has not acked."""
 
 
 class LocalSource:
@@ -117,11 +120,11 @@ class SocketSource:
 
 
 def event_source(
-    transport: Connection, wake: Callable[[], None]
+    transport: ClientConnection, wake: Callable[[], None]
 ) -> LocalSource | SocketSource | None:
     """Start reporting a transport connection's events. Returns `None` if it cannot report them."""
-    if hasattr(transport, "add_wake_callback"):
+    if transport.has_local_broker:
         return LocalSource(cast("LocalConnection", transport), wake)
-    if hasattr(transport, "read_when_ready"):
+    if transport.has_socket_reader:
         return SocketSource(cast("SocketConnection", transport), wake)
     return None

@@ -47,6 +47,7 @@ STORAGE_RETRY_DELAY = 0.05
 class MemoryChannel(ReleasedMethods):
     """A `TransportChannel` that wraps a channel of an in-process broker."""
 
+    socket_channel = None
     is_persistent = False
     """Whether this is a `PersistentChannel`."""
 
@@ -56,7 +57,7 @@ class MemoryChannel(ReleasedMethods):
         self.listener = listener
         self._publish = inner.publish
         self._ack = inner.ack
-        self.confirms = PublishTracker()
+        self.publish_tracker = PublishTracker()
         self.tag_offset = 0
         """The highest delivery tag that belongs to a lost connection."""
 
@@ -101,7 +102,7 @@ class MemoryChannel(ReleasedMethods):
     @property
     def unconfirmed(self) -> int:
         """The number of publishes whose confirm has not been read yet."""
-        return len(self.confirms.outstanding)
+        return len(self.publish_tracker.outstanding)
 
     @property
     def highest_tag(self) -> int:
@@ -143,7 +144,7 @@ class MemoryChannel(ReleasedMethods):
                 inner.vhost.broker.wait_for_lock(inner.lock)
             try:  # see `on_confirm`
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
-                self.confirms.published(number)
+                self.publish_tracker.published(number)
                 if not mandatory:  # otherwise a return must be dispatched before the confirm
                     self._take_immediate_confirm(number)
             finally:
@@ -162,19 +163,19 @@ class MemoryChannel(ReleasedMethods):
             delivery_queue.pop()
         except IndexError:  # a draining thread has taken it
             return
-        self.confirms.record_confirm(number, False, last.ok)
+        self.publish_tracker.record_confirm(number, False, last.ok)
 
     def on_confirm(self, event: Confirmed) -> None:
         """Record a confirm. Any thread may call this."""
-        if event.multiple or event.tag > self.confirms.last:
+        if event.multiple or event.tag > self.publish_tracker.last:
             with self.inner.lock:  # a publisher holds it until it has recorded its number
-                self.confirms.record_confirm(event.tag, event.multiple, event.ok)
+                self.publish_tracker.record_confirm(event.tag, event.multiple, event.ok)
         else:
-            self.confirms.record_confirm(event.tag, False, event.ok)
+            self.publish_tracker.record_confirm(event.tag, False, event.ok)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish, and return `True` for an ack."""
-        confirms = self.confirms
+        confirms = self.publish_tracker
         if timeout is None and number in confirms.outstanding:
             self.connection.reader.commit_and_confirm()
         if number in confirms.outstanding:
@@ -188,18 +189,18 @@ class MemoryChannel(ReleasedMethods):
 
     def answer(self, number: int) -> bool | None:
         """Return `True` for an acked publish, `False` for a nacked one, or `None` if unknown."""
-        return None if self.confirms.is_pending(number) else self.confirms.take(number)
+        return self.publish_tracker.answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Wait until at most `outstanding` publishes are unconfirmed."""
-        confirms = self.confirms
+        confirms = self.publish_tracker
         if len(confirms) > outstanding:
             self._wait_for(lambda: len(confirms) <= outstanding, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
         """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
         self.wait_for_answers(outstanding, timeout)
-        return self.confirms.take_nacked()
+        return self.publish_tracker.take_nacked()
 
     def consume(
         self,

@@ -28,6 +28,7 @@ from minibroker.model.queues import Entry
 from .. import exceptions
 from .base import (
     Address,
+    ConnectionExtras,
     Listener,
     Returned,
 )
@@ -35,7 +36,7 @@ from .model_channel import MemoryChannel, PersistentChannel, to_client_error
 from .shared_brokers import Release
 
 
-class ModelConnection:
+class ModelConnection(ConnectionExtras):
     """A transport `Connection` to a broker model in this process: a broker's, or a backend's.
 
     Only one thread at a time may drain it. Any number of threads may publish and wait for confirms.
@@ -188,6 +189,7 @@ class ModelConnection:
 class MemoryConnection(ModelConnection):
     """A transport `Connection` to an in-process broker, which can also wake an event loop."""
 
+    has_local_broker = True
     inner: LocalConnection
 
     def add_wake_callback(self, wake: Callable[[], None]) -> None:

@@ -1,8 +1,9 @@
-"""Compatibility with the first released transport interface, which had one method per AMQP method.
+"""The adapter between the released interfaces and the members that the client uses today.
 
-`ReleasedTransport` adds `call` to the channels of a third-party transport written for that
-interface. `ReleasedMethods` adds the old methods to the built-in channels, for transports that
-delegate to them.
+`ReleasedTransport` wraps a third-party transport. It supplies the internal members that only
+built-in transports declare, and adds `call` to channels written for the first interface, which had
+one method per AMQP method. `ReleasedMethods` adds those old methods to the built-in channels, for
+transports that delegate to them.
 """
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ from typing import Any, NamedTuple, cast
 
 from minibroker.wire.amqp import spec
 
+from ..lifecycle.publishes import PublishTracker
 from .base import (
     Address,
     Connection,
+    ConnectionExtras,
     Delivery,
     EmbeddedBroker,
     Listener,
@@ -75,15 +78,39 @@ class ReleasedTransport(Proxy[Transport]):
         return _Connection(self._inner.connect(address))
 
 
+class _ConnectionDefaults(ConnectionExtras):
+    pass
+
+
 class _Connection(Proxy[Connection]):
+    def __init__(self, inner: Connection) -> None:
+        super().__init__(inner)
+        for name in vars(ConnectionExtras):
+            if not name.startswith("_") and not hasattr(inner, name):
+                setattr(self, name, getattr(_ConnectionDefaults(), name))
+
     def channel(self, listener: Listener) -> TransportChannel:
         """Open a channel, and adapt it if it implements an older interface."""
         raw = self._inner.channel(listener)
         # Check the class: a proxy may reach a built-in `call` through `__getattr__` while it
         # overrides `declare_queue`.
         has_call = hasattr(type(raw), "call")
-        channel = with_both_names(raw)
+        channel = _with_extras(with_both_names(raw))
         return channel if has_call else cast("TransportChannel", _Channel(channel))
+
+
+def _with_extras(channel: TransportChannel) -> TransportChannel:
+    """Set the missing `ChannelExtras` on a channel. Only one that cannot store them is wrapped."""
+    defaults = {"directory_id": "", "socket_channel": None, "publish_tracker": PublishTracker()}
+    for name, default in defaults.items():
+        if hasattr(channel, name):
+            continue
+        try:
+            object.__setattr__(channel, name, default)  # a proxy's own `__setattr__` may forward
+        except AttributeError:
+            channel = cast("TransportChannel", Proxy(channel))
+            setattr(channel, name, default)
+    return channel
 
 
 @with_old_names(CHANNEL_NAMES)

@@ -28,7 +28,7 @@ from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline
 from ..protocol.deliveries import SocketDelivery
 from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer, because_blocked
 from .background import background
-from .base import Address, Listener
+from .base import Address, ConnectionExtras, Listener
 from .dialling import dial, masked_url
 from .nonblocking import NonBlockingSocket
 from .password_calls import token_refresh_for
@@ -49,8 +49,10 @@ FOREVER = float("inf")
 logger = logging.getLogger(__name__)
 
 
-class SocketConnection:
+class SocketConnection(ConnectionExtras):
     """A blocking connection over a socket. Implements `transport.base.Connection`."""
+
+    has_socket_reader = True
 
     def __init__(
         self, address: Address, protocol: type[ProtocolConnection], default_port: int, tls: bool

@@ -176,7 +176,7 @@ def test_a_wait_for_a_confirm_fails_when_none_can_arrive(real_broker: Broker, en
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
-            channel._transport.confirms.published(1)  # simulates a publish with a slow commit
+            channel._transport.publish_tracker.published(1)  # as if its commit were slow
             waiting = asyncio.create_task(connection._shell.confirmed(channel._transport, 1))
             await asyncio.sleep(0.01)
             if ends == "error":

@@ -37,7 +37,7 @@ class ScriptedChannel:
         last = "unknown" if failure == "target lost before the last confirm" else "confirmed"
         self._outcomes = {2: outcome, 3: last}
         self._unsent_confirms = {}
-        self.confirms = PublishTracker()
+        self.publish_tracker = PublishTracker()
         self.is_lost = False
 
     def __getattr__(self, name):
@@ -45,10 +45,10 @@ class ScriptedChannel:
 
     @property
     def unconfirmed(self):
-        return len(self.confirms)
+        return len(self.publish_tracker)
 
     def publish(self, exchange, key, *rest):
-        number = self.confirms.last + 1
+        number = self.publish_tracker.last + 1
         outcome = self._outcomes.get(number, "confirmed")
         is_acked = outcome in {"confirmed", "returned"}
         if outcome == "returned":
@@ -57,8 +57,8 @@ class ScriptedChannel:
             self._inner.publish(exchange, key, *rest)
             self._inner.wait_for_answers(0)  # a return arrives before its confirm
         self._inner.call(QueueBind("q", exchange, key))
-        self.confirms.published(number)
-        self.confirms.record_reason(number, "too large", is_permanent=outcome == "refused")
+        self.publish_tracker.published(number)
+        self.publish_tracker.record_reason(number, "too large", is_permanent=outcome == "refused")
         if outcome != "unknown":
             self._unsent_confirms[number] = is_acked
         if number == len(BODIES):
@@ -76,12 +76,12 @@ class ScriptedChannel:
 
     def _confirm(self):
         for number in list(self._unsent_confirms):
-            self.confirms.record_confirm(number, False, self._unsent_confirms.pop(number))
+            self.publish_tracker.record_confirm(number, False, self._unsent_confirms.pop(number))
 
     def answer(self, number):
         if self._failure == "error while reading a confirm":
             raise ConnectionForced("the backend is down")
-        return None if self.confirms.is_pending(number) else self.confirms.take(number)
+        return self.publish_tracker.answer(number)
 
     def wait_for_answers(self, outstanding, _timeout=None):
         self._confirm()

@@ -18,9 +18,7 @@ from minibroker_client.bridge.ends import (
     TargetEnd,
     UnfitMessage,
 )
-from minibroker_client.bridge.extensions import Abortable, SendBudget, extension_of
 from minibroker_client.bridge.transforms import OutgoingMessage
-from minibroker_client.transport.renamed import Proxy
 
 from ...support.waiting import wait_until
 from .conftest import BrokerEnd, MakeLink
@@ -306,10 +304,3 @@ def test_identical_messages_are_each_matched_to_one_return(far, link):
 def test_the_return_of_a_forgotten_message_is_ignored(far, link):
     messages = [outgoing("forgotten"), outgoing(headers={"routed": True})]
     assert returned_flags(far, link, messages, skip=1) == [False]
-
-
-@pytest.mark.parametrize("wrap", [lambda inner: inner, Proxy], ids=["built-in", "third-party"])
-def test_optional_operations_are_found_through_wrappers(near, wrap):
-    connection = wrap(near.connection._engine.transport_connection)
-    assert extension_of(connection, SendBudget) is connection
-    assert extension_of(connection, Abortable) is None

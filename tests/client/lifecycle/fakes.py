@@ -6,6 +6,7 @@ from itertools import count
 
 from minibroker_client.exceptions import ConnectionLost, NotFound, RecoverableConnectionError
 from minibroker_client.lifecycle.channel import ChannelLifecycle
+from minibroker_client.lifecycle.publishes import PublishTracker
 from minibroker_client.lifecycle.steps import run
 from minibroker_client.transport.base import Listener
 
@@ -16,11 +17,13 @@ class FakeChannel:
     """A transport channel that records the calls that it receives."""
 
     unconfirmed = 0
+    socket_channel = None
 
     def __init__(self, connection, listener):
         self.connection, self.listener = connection, listener
         self.channel_id = len(connection.channels) + 1
         self.closed = self.lost = False
+        self.publish_tracker = PublishTracker()
         self.calls = []
         self.consumers = set()
         self.requeued = []

@@ -159,7 +159,7 @@ def test_events_for_a_closed_channel_are_dropped(broker: Broker) -> None:
 def test_waiting_for_a_confirm_ends_with_its_timeout(broker: Broker) -> None:
     connection = connect(broker)
     channel = open_channel(connection)
-    channel.confirms.published(1)
+    channel.publish_tracker.published(1)
     with pytest.raises(TimeoutError):
         channel.confirmed(1, timeout=0)
     connection.close()

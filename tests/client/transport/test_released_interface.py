@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Connection, Queue
+from minibroker_client.exceptions import MessageReturned
 from minibroker_client.transport import get_transport, register
-from minibroker_client.transport.base import Address, Listener
+from minibroker_client.transport.base import Address, Listener, TransportChannel
+from minibroker_client.transport.base import Connection as TransportConnection
 
 from . import released
 
@@ -74,4 +76,43 @@ def test_methods_missing_from_the_first_release_are_emulated(
     assert tuple(received) == ()
     channel.give_back([1, 2])
     assert refused == [1, 2]
+    connection.close()
+
+
+def only_members_of(interface: type, inner: object, **own: object) -> object:
+    """Return an object that forwards an interface's public members, and has no others."""
+    names = [name for name in vars(interface) if not name.startswith("_")]
+    members = {name: property(lambda _, name=name: getattr(inner, name)) for name in names}
+    return type("Theirs", (), members | own)()
+
+
+@pytest.mark.parametrize("own", [{}, {"__slots__": ()}, {"confirms": True}], ids=str)
+def test_a_transport_needs_only_the_released_members(
+    monkeypatch: pytest.MonkeyPatch, own: dict[str, object]
+) -> None:
+    def connection_of(inner: TransportConnection) -> object:
+        def channel(_: object, listener: Listener) -> object:
+            return only_members_of(TransportChannel, inner.channel(listener), **own)
+
+        return only_members_of(TransportConnection, inner, channel=channel)
+
+    monkeypatch.setattr(released, "Connection", connection_of)
+    with Connection("released://mine", transport_options={"confirm_publish": True}) as connection:
+        with pytest.raises(MessageReturned):
+            connection.Producer().publish(b"", routing_key="nowhere", mandatory=True)
+        queue = connection.SimpleQueue("jobs")
+        queue.put("work")
+        queue.get(timeout=1).ack()
+        with pytest.raises(queue.Empty):
+            queue.get(timeout=0.001)
+        assert (connection.get_heartbeat_interval(), connection.server_properties) == (0, {})
+        with pytest.raises(NotImplementedError, match="cannot watch"):
+            connection.watch()
+
+
+def test_the_defaults_do_not_hide_the_members_of_a_wrapped_transport() -> None:
+    connection = get_transport("released").connect(Address("released", hostname="wrapped"))
+    channel = connection.channel(Listener())
+    assert connection.has_local_broker
+    assert channel.publish_tracker is channel._raw.publish_tracker
     connection.close()

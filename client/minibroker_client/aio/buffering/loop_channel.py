@@ -12,6 +12,7 @@ from typing import Any
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ...exceptions import ConnectionLost, PublisherBlocked, PublisherRefused
+from ...lifecycle.publishes import PublishTracker
 from ...lifecycle.steps import ChannelIO, MaybeAwaitable, resolve
 from ...outbox.host import SendingChannel
 from ...protocol.shell import because_blocked
@@ -26,12 +27,15 @@ FATAL_ERRORS = (*CONNECTION_ERRORS, PublisherBlocked)
 class LoopChannel(SendingChannel):
     """A channel of a shell, which reports each answered and each blocked publish to a callback."""
 
+    directory_id = ""
+    socket_channel = None
     _raw: ChannelIO
 
     def __init__(
         self, shell: Shell[ChannelIO], on_answer: Callable[[], None], on_blocked: Callable[[], None]
     ) -> None:
         self._shell, self._on_answer, self._on_blocked = shell, on_answer, on_blocked
+        self.publish_tracker = PublishTracker()
         self._numbers = count(1)
         self._in_flight: dict[int, asyncio.Task[bool] | None] = {}
         """The unanswered publishes, each with the task that awaits its confirm, if it needs one."""

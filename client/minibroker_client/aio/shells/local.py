@@ -238,7 +238,7 @@ class LocalShell(Shell["MemoryChannel"]):
         acked = channel.answer(number)
         if acked is None and not channel.closed:
             arrived = self._loop.create_future()
-            channel.confirms.when_confirmed(number, lambda _: _complete(arrived))
+            channel.publish_tracker.when_confirmed(number, lambda _: _complete(arrived))
             self._confirming.add(channel)
             self._on_event()  # the confirm may already be queued
             if not arrived.done():
@@ -254,7 +254,7 @@ class LocalShell(Shell["MemoryChannel"]):
         for channel in list(self._confirming):
             if channel.closed or not channel.unconfirmed:
                 self._confirming.remove(channel)
-                channel.confirms.abandon()
+                channel.publish_tracker.abandon()
 
     # -- Closing
 

@@ -320,8 +320,8 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
         """Wait for the confirm of a publish; see `Shell.confirmed`."""
-        if not channel.confirms.is_pending(number):
-            return channel.confirms.take(number)
+        if not channel.publish_tracker.is_pending(number):
+            return channel.publish_tracker.take(number)
         if stall_timeout is None:
             confirm = channel.confirmed(number)
         else:
@@ -338,10 +338,11 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
 
         def done(is_answered: bool) -> None:
             self._reading.add_waiters(-1)
-            callback(channel.confirms.take(number) if is_answered else channel._closed_error())
+            tracker = channel.publish_tracker
+            callback(tracker.take(number) if is_answered else channel._closed_error())
 
         self._reading.add_waiters(1)
-        channel.confirms.when_confirmed(number, done)
+        channel.publish_tracker.when_confirmed(number, done)
         return True
 
     async def _confirmed_while_reading(

@@ -45,9 +45,13 @@ means more requests, which some backends charge for.
 class ThreadedChannel:
     """A `ChannelIO` that makes a backend channel's calls on the shell's thread."""
 
+    directory_id = ""
+    socket_channel = None
+
     def __init__(self, shell: ThreadedShell, raw: RemoteChannel) -> None:
         self._shell = shell
         self.raw = raw
+        self.publish_tracker = raw.publish_tracker
 
     # -- Members that do not call the backend
 
@@ -70,11 +74,6 @@ class ThreadedChannel:
     def unconfirmed(self) -> int:
         """The number of publishes whose confirm has not been read."""
         return self.raw.unconfirmed
-
-    @property
-    def confirms(self) -> PublishTracker:
-        """The tracker of the channel's publishes."""
-        return self.raw.confirms
 
     def properties(self, values: Mapping[str, Any]) -> PropertyValues:
         """Build a properties record for `publish`."""
@@ -113,7 +112,7 @@ class ThreadedChannel:
         try:
             async with asyncio.timeout(seconds):
                 number = await self._shell.send(publish)
-                if self._shell.is_unsent(self.raw.confirms, number):
+                if self._shell.is_unsent(self.publish_tracker, number):
                     await self._shell.call(partial(self.raw.flush, "basic.publish"))
         except TimeoutError:
             raise TimeoutError(NO_RESPONSE) from None
@@ -414,7 +413,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self, channel: ThreadedChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
         """Send the batch that holds a publish, and return its confirm; see `Shell.confirmed`."""
-        confirms = channel.raw.confirms
+        confirms = channel.raw.publish_tracker
         if self.is_unsent(confirms, number):
             await self.call(partial(channel.raw.flush, "basic.publish"))
             self._poll()

@@ -352,7 +352,7 @@ class RemoteChannel(MemoryChannel):
     def on_confirm(self, event: Confirmed) -> None:
         """Record a confirm, and the reason for a nack."""
         if isinstance(event, Nacked):
-            self.confirms.record_reason(event.tag, event.reason, event.is_permanent)
+            self.publish_tracker.record_reason(event.tag, event.reason, event.is_permanent)
         super().on_confirm(event)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
@@ -360,13 +360,13 @@ class RemoteChannel(MemoryChannel):
         timed = self._last_timed.publish
         if timed is not None and timed[0] == number:
             self._last_timed.publish = None
-            if timeout is None and self.confirms.is_pending(number):
-                self._wait_until(timed[1], lambda: not self.confirms.is_pending(number))
+            if timeout is None and self.publish_tracker.is_pending(number):
+                self._wait_until(timed[1], lambda: not self.publish_tracker.is_pending(number))
         return super().confirmed(number, timeout)
 
     def answer(self, number: int) -> bool | None:
         """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
-        if self.confirms.is_pending(number) and not self._timed_calls.overdue:
+        if self.publish_tracker.is_pending(number) and not self._timed_calls.overdue:
             self.flush("basic.publish")
             self._reader.handle_events()
         return super().answer(number)

@@ -21,7 +21,7 @@ from minibroker.wire.mqtt import Publish
 from minibroker.wire.properties import Properties
 
 from ... import exceptions
-from ...transport.base import Address, Capabilities, Listener, TransportChannel, answer_to, name_of
+from ...transport.base import Address, Capabilities, ConnectionExtras, Listener, answer_to, name_of
 from ...transport.dialling import masked_url
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
@@ -60,6 +60,8 @@ class MqttChannel:
     """The channel operations that a link's source or target needs. Acks are sent in order."""
 
     channel_id = 1
+    directory_id = ""
+    socket_channel = None
     lost = False
     """Always false: a link opens a new channel instead of restoring this one."""
     cancel = _unsupported_method("cancel")
@@ -78,7 +80,7 @@ class MqttChannel:
         self._callback: Callable[[Any], None] | None = None
         self._unacked: deque[tuple[int, int]] = deque()
         self.highest_tag = 0
-        self.confirms = client.confirms
+        self.publish_tracker = client.publish_tracker
         # A resumed session keeps the subscriptions of earlier filters, and MQTT cannot list them.
         self._may_be_stale = settings.subscription_id and client.session_present
         self._matches = topic_matcher(settings.topic_filter)
@@ -184,7 +186,7 @@ class MqttChannel:
     @property
     def unconfirmed(self) -> int:
         """The number of publishes whose PUBACK has not been read yet."""
-        return len(self.confirms)
+        return len(self.publish_tracker)
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the properties for `publish`. Raises `TypeError` for an unknown property name."""
@@ -215,7 +217,7 @@ class MqttChannel:
 
         A rejection is returned only once.
         """
-        return None if self.confirms.is_pending(number) else self.confirms.take(number)
+        return self.publish_tracker.answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Block until at most `outstanding` publishes are unconfirmed, or raise `TimeoutError`."""
@@ -242,7 +244,7 @@ class ServerNotes:
     """Whether an earlier connection created a session, which the server should still have."""
 
 
-class MqttConnection:
+class MqttConnection(ConnectionExtras):
     """The MQTT connection of a link's source or target. Not thread-safe, except for `abort`."""
 
     def __init__(self, address: Address, settings: Settings) -> None:
@@ -318,7 +320,7 @@ class MqttConnection:
         """Whether either side has closed the connection."""
         return self._client.closed
 
-    def channel(self, listener: Listener) -> TransportChannel:
+    def channel(self, listener: Listener) -> MqttChannel:
         """Return the connection's only channel."""
         return self._channel
 

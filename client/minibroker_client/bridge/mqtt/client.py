@@ -139,7 +139,8 @@ class MqttClient:
         """The received messages that have not been dispatched yet."""
         self._backlog_size = 0
         """The estimated bytes received since `messages` was last empty."""
-        self.confirms = PublishTracker(max_reasons=MAX_WINDOW)  # a whole window may be rejected
+        self.publish_tracker = PublishTracker(max_reasons=MAX_WINDOW)
+        """Stores the reasons for a whole window of publishes, which may all be rejected."""
         self.unanswered: dict[int, tuple[int, str, bool]] = {}
         """The sequence number, topic and retain flag of each unconfirmed publish, by packet ID."""
         self.discarded_topic = ""
@@ -362,14 +363,14 @@ class MqttClient:
         number, topic, retained = self.unanswered.pop(packet.number(), (0, "", False))
         reason = self._reason(packet)
         if number:  # otherwise it matches no outstanding publish
-            self.confirms.record_confirm(number, False, reason < FAILURE)
+            self.publish_tracker.record_confirm(number, False, reason < FAILURE)
             if reason in MESSAGE_ERRORS:
                 text = f"topic {topic!r}: {self._last_reason}"
                 is_forbidden = reason == Reason.NOT_AUTHORIZED
                 refusal = MessageForbidden(text) if is_forbidden else text
-                self.confirms.record_reason(number, refusal, is_permanent=True)
+                self.publish_tracker.record_reason(number, refusal, is_permanent=True)
             elif reason >= FAILURE:
-                self.confirms.record_reason(number, self._last_reason, is_permanent=False)
+                self.publish_tracker.record_reason(number, self._last_reason, is_permanent=False)
             elif reason == Reason.NO_MATCHING_SUBSCRIBERS and not retained:
                 self.discarded_topic = self.discarded_topic or topic
 
@@ -464,8 +465,8 @@ class MqttClient:
                 f"a packet of {len(packet)} bytes is too large: the server's limit is "
                 f"{max_size} bytes"
             )
-        number = self.confirms.last + 1
-        self.confirms.published(number)
+        number = self.publish_tracker.last + 1
+        self.publish_tracker.published(number)
         self.unanswered[identifier] = number, topic, retain
         self._waiting.append(packet)
         self._publish_waiting()

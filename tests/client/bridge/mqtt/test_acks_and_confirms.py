@@ -123,7 +123,7 @@ def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
             channel.publish("", key, b"", channel.properties({}))
         channel.wait_for_answers(0, TIMEOUT)
         assert [channel.answer(number) for number in (1, 2)] == [False, False]
-        reasons = [channel.confirms.take_permanent_reason(number) for number in (1, 2, 1)]
+        reasons = [channel.publish_tracker.take_permanent_reason(number) for number in (1, 2, 1)]
     assert reasons == ["topic 'a/b': Topic name invalid (0x90)", None, None]
 
 
@@ -132,7 +132,7 @@ def test_many_permanent_rejections_all_keep_their_reason() -> None:
         properties = channel.properties({})
         numbers = [channel.publish("", "a", b"", properties) for _ in range(MAX_REASONS + 1)]
         channel.wait_for_answers(0, TIMEOUT)
-        assert all(map(channel.confirms.take_permanent_reason, numbers))
+        assert all(map(channel.publish_tracker.take_permanent_reason, numbers))
 
 
 def test_a_missing_confirm_raises_a_timeout() -> None:

@@ -42,8 +42,8 @@ def open_client(mosquitto: UnboundedMosquitto) -> Iterator[Callable[..., MqttCli
 
 
 def assert_confirmed(wire: MqttClient, number: int) -> None:
-    wire.pump_until(lambda: not wire.confirms.outstanding, TIMEOUT)
-    assert (wire.confirms.last, wire.confirms.take_nacked()) == (number, [])
+    wire.pump_until(lambda: not wire.publish_tracker.outstanding, TIMEOUT)
+    assert (wire.publish_tracker.last, wire.publish_tracker.take_nacked()) == (number, [])
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])

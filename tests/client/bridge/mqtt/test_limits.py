@@ -124,7 +124,7 @@ def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
         wire.publish("a/b", b"x" * (200 - overhead), False, {})
-        wire.pump_until(lambda: not wire.confirms.is_pending(1), TIMEOUT)
+        wire.pump_until(lambda: not wire.publish_tracker.is_pending(1), TIMEOUT)
         assert server.received[0].size == 200
         with pytest.raises(
             ValueError, match="a packet of 201 bytes is too large: the server's limit is 200"
@@ -364,7 +364,7 @@ def test_a_large_message_is_sent_and_received_in_parts() -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire.publish("a", body, False, {})
-        wire.pump_until(lambda: not wire.confirms.is_pending(1), TIMEOUT)
+        wire.pump_until(lambda: not wire.publish_tracker.is_pending(1), TIMEOUT)
         assert server.received[0].body == body
         threading.Thread(target=server.publish, args=("b", body, b"next")).start()
         wire.pump_until(lambda: len(wire.messages) == 2, TIMEOUT)
@@ -378,8 +378,8 @@ def test_free_packet_identifiers_are_reused() -> None:
         wire._identifier = 0xFFFE
         for _ in range(3):
             wire.publish("a", b"", False, {})
-        wire.pump_until(lambda: not wire.confirms.outstanding, TIMEOUT)
-        assert (wire.confirms.last, wire.confirms.take_nacked()) == (3, [])
+        wire.pump_until(lambda: not wire.publish_tracker.outstanding, TIMEOUT)
+        assert (wire.publish_tracker.last, wire.publish_tracker.take_nacked()) == (3, [])
         wire.close()
 
 
