@@ -15,7 +15,7 @@ from minibroker_client.settings.options import REMOTE, family_of
 from minibroker_client.transport import scheme_of
 
 from ..common.file_urls import from_kombu_url, is_file_url
-from ..common.urls import is_url, read_url
+from ..common.urls import SOCKET_SCHEMES, is_url, read_url
 from ..errors import LogCorrupt, LogError, LogLocked, describe_corruption
 from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
 
@@ -54,7 +54,7 @@ def chosen_url(url: str | None) -> str:
 
 def is_backend_url(url: str) -> bool:
     """Return whether a URL is for a backend, such as Redis or SQS."""
-    return _family(url) in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
+    return _family(url) in {*REMOTE.split(), *SOCKET_SCHEMES}
 
 
 def is_postgresql_url(url: str) -> bool:

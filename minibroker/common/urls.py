@@ -34,11 +34,30 @@ contain `@`.
 HOSTLESS_SCHEMES = frozenset({"memory"})
 """Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
 _DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")
+SOCKET_SCHEMES = frozenset({"socket", "unix"})
+"""Schemes, or scheme suffixes after a `+`, whose URL path is a Unix socket. Alone, they select
+Redis.
+"""
 LIBPQ_SCHEMES = frozenset({"postgres", "postgresql"})
 POSTGRESQL_SCHEMES = LIBPQ_SCHEMES | {
     "postgis", "postgresql+asyncpg", "postgresql+psycopg", "postgresql+psycopg2",
 }  # fmt: skip
 """libpq's schemes, with those of GeoDjango and SQLAlchemy."""
+FAMILIES = {
+    "amqp": "amqp", "amqps": "amqp",
+    "azureservicebus": "azureservicebus",
+    "file": "file",
+    "memory": "memory",
+    "minibroker": "minibroker", "minibrokers": "minibroker",
+    "mongodb": "mongodb", "mongodb+srv": "mongodb",
+    "mqtt": "mqtt", "mqtts": "mqtt",
+    "nats": "nats",
+    **dict.fromkeys(sorted(LIBPQ_SCHEMES), "postgresql"),
+    "redis": "redis", "rediss": "redis", "sentinel": "redis",
+    "sqs": "sqs",
+    "valkey": "redis", "valkeys": "redis",
+}  # fmt: skip
+"""The built-in schemes, each with the canonical scheme of its transport."""
 SchemeTest = Callable[[str], bool]
 _LIBPQ_SECRET = r"""((?:^|[?&])(?:(?:ssl)?password|oauth_client_secret|scram_\w+_key)=)[^&\s]+"""
 

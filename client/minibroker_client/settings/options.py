@@ -17,7 +17,7 @@ from typing import Any, Literal
 from minibroker.common.advice import did_you_mean, warn_user
 from minibroker.common.directory_options import DIRECTORY_OPTIONS
 from minibroker.common.text_values import BOOLEANS
-from minibroker.common.urls import POSTGRESQL_SCHEMES
+from minibroker.common.urls import FAMILIES, POSTGRESQL_SCHEMES
 
 from ..transport import is_postgresql
 
@@ -26,11 +26,7 @@ REMOTE = "redis sqs mongodb postgresql azureservicebus nats"
 SOCKETS = "amqp minibroker"
 DEFAULT_LEASE = 30.0
 """The default lease duration, in seconds. It also caps `visibility_timeout`."""
-_FAMILIES = {
-    "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
-    "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
-}  # fmt: skip
-BUILT_IN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt sentinel".split())
+BUILT_IN = frozenset({*FAMILIES.values(), "sentinel"})
 OPTION_PARAMETERS = {
     "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
     "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
@@ -47,7 +43,7 @@ def family_of(scheme: str) -> str:
     """Return the canonical scheme of a backend, for example `redis` for `rediss` or `valkey`."""
     if scheme in POSTGRESQL_SCHEMES:
         return "postgresql" if is_postgresql(scheme) else f"third-party {scheme}"
-    return _FAMILIES.get(scheme, scheme)
+    return FAMILIES.get(scheme, scheme)
 
 
 def families_of(*schemes: str) -> set[str]:

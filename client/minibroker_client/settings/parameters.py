@@ -11,7 +11,15 @@ from urllib.parse import parse_qsl, quote, urlencode
 from minibroker.common.advice import did_you_mean
 from minibroker.common.file_urls import is_file_url
 from minibroker.common.text_values import BOOLEANS
-from minibroker.common.urls import is_url, mask_libpq_secrets, read_url, split_urls, write_url
+from minibroker.common.urls import (
+    FAMILIES,
+    SOCKET_SCHEMES,
+    is_url,
+    mask_libpq_secrets,
+    read_url,
+    split_urls,
+    write_url,
+)
 
 from ..transport import is_postgresql, scheme_of
 from ..transport.base import SHARED_QUERY, Address, EmbeddedBroker
@@ -69,8 +77,6 @@ URL_PARTS = ("port", "userid", "password", "virtual_host")
 """The parameters that a URL can set, apart from its scheme, host and query string."""
 QUERY_PARTS = (*_QUERY, "ssl")
 """The parameters that a URL's query string can set."""
-_SOCKETS = frozenset({"socket", "unix"})
-"""Schemes, or scheme suffixes after a `+`, whose URL path is a Unix socket."""
 _SOCKETS_QUERY = {
     "db": "virtual_host", "virtual_host": "virtual_host", "username": "userid",
     "password": "password",
@@ -79,10 +85,11 @@ _SOCKETS_QUERY = {
 
 They are needed because the path holds the socket's location.
 """
-_HOST_TRANSPORTS = frozenset({
-    "amqp", "amqps", "minibroker", "minibrokers", "mongodb", "nats", "redis", "rediss", "valkey",
-    "sentinel", "valkeys",
-})  # fmt: skip
+_HOST_TRANSPORTS = frozenset(
+    scheme
+    for scheme, family in FAMILIES.items()
+    if family in {"amqp", "minibroker", "mongodb", "nats", "redis"} and scheme != "mongodb+srv"
+)
 """The transports that connect to a host and port, apart from PostgreSQL."""
 
 
@@ -285,7 +292,7 @@ def parse_url(url: str) -> dict[str, Any]:
     parts = read_url(url, is_postgresql)
     scheme, query = parts.scheme, parts.query
     before, _, socket = scheme.rpartition("+")
-    if socket in _SOCKETS:
+    if socket in SOCKET_SCHEMES:
         scheme = before or "redis"
     found = {
         "transport": scheme_of(scheme),
@@ -295,7 +302,7 @@ def parse_url(url: str) -> dict[str, Any]:
         "password": parts.password,
         "virtual_host": parts.vhost or None,
     }
-    if socket in _SOCKETS:
+    if socket in SOCKET_SCHEMES:
         found |= {"hostname": _socket_path(parts.host + parts.path), "virtual_host": None}
         specified = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
         found |= {name: value or None for name, value in specified.items()}

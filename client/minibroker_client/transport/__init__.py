@@ -1,8 +1,9 @@
 """The registry of transports by URL scheme. A transport's module is imported on first use.
 
-A built-in transport is one row in the table here. An application adds a transport with `register`,
-and an installed package adds one with an entry point. A scheme is never used as a module name,
-because a URL may come from an untrusted source and must not control imports.
+A built-in transport is one row in the table here, and `minibroker.common.urls` lists its schemes.
+An application adds a transport with `register`, and an installed package adds one with an entry
+point. A scheme is never used as a module name, because a URL may come from an untrusted source and
+must not control imports.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
-from minibroker.common.urls import LIBPQ_SCHEMES, POSTGRESQL_SCHEMES
+from minibroker.common.urls import FAMILIES, POSTGRESQL_SCHEMES
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
@@ -34,24 +35,22 @@ __all__ = [
 ]
 
 _POSTGRESQL = "minibroker_client.backends.postgresql"
-_MODULES = {
+_MODULE_OF_FAMILY = {
     "amqp": "minibroker_client.transport.amqp",
-    "amqps": "minibroker_client.transport.amqp",
     "azureservicebus": "minibroker_client.backends.servicebus",
     "file": "minibroker_client.transport.file",
     "memory": "minibroker_client.transport.memory",
     "minibroker": "minibroker_client.transport.native",
-    "minibrokers": "minibroker_client.transport.native",
     "mongodb": "minibroker_client.backends.mongodb",
-    "mongodb+srv": "minibroker_client.backends.mongodb",
     "nats": "minibroker_client.backends.nats",
-    **dict.fromkeys(sorted(LIBPQ_SCHEMES), _POSTGRESQL),
+    "postgresql": _POSTGRESQL,
     "redis": "minibroker_client.backends.redis",
-    "rediss": "minibroker_client.backends.redis",
-    "sentinel": "minibroker_client.backends.redis",
     "sqs": "minibroker_client.backends.sqs",
-    "valkey": "minibroker_client.backends.redis",
-    "valkeys": "minibroker_client.backends.redis",
+}
+_MODULES = {
+    scheme: _MODULE_OF_FAMILY[family]
+    for scheme, family in FAMILIES.items()
+    if family in _MODULE_OF_FAMILY
 }
 TRANSPORT_ALIASES = _MODULES
 """Kombu's name for the scheme table. Its values are modules with a `transport` attribute; see
@@ -61,11 +60,8 @@ _SCHEME_SYNONYMS = {"librabbitmq": "amqp", "pyamqp": "amqp"}
 """Kombu's and Celery's synonyms for `amqp`."""
 _KOMBU_CLASS_PATTERN = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
 """Matches the dotted path of a Kombu transport class."""
-_BRIDGE_ONLY_MODULES = {
-    "mqtt": "minibroker_client.bridge.mqtt",
-    "mqtts": "minibroker_client.bridge.mqtt",
-}
-"""The schemes that can only be used as the source or target of a bridge."""
+_MQTT = "minibroker_client.bridge.mqtt"
+"""The transport that can only be used as the source or target of a bridge."""
 GROUP = "minibroker.transports"
 """The entry point group through which packages map a URL scheme to a module."""
 
@@ -222,7 +218,7 @@ def is_end(scheme: str) -> bool:
     Returns:
         `True` for `mqtt` and `mqtts`, unless a transport was registered for them.
     """
-    return scheme in _BRIDGE_ONLY_MODULES and scheme not in _MODULES
+    return FAMILIES.get(scheme) == "mqtt" and scheme not in _MODULES
 
 
 def get_end(scheme: str) -> Transport:
@@ -242,4 +238,4 @@ def get_end(scheme: str) -> Transport:
     """
     if not is_end(scheme):
         return get_transport(scheme)
-    return _import_transport(scheme, _BRIDGE_ONLY_MODULES[scheme])
+    return _import_transport(scheme, _MQTT)

@@ -9,6 +9,7 @@ from typing import Any
 
 from minibroker.common.unix_sockets import require_unix_sockets
 
+from ...settings.tls import TLS_SCHEMES
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..core.driver import DriverError
@@ -138,7 +139,7 @@ def database_number(virtual_host: str) -> int:
 
 
 def _ssl(address: Address) -> dict[str, Any]:
-    if not address.ssl and address.transport not in {"rediss", "valkeys"}:
+    if not address.ssl and address.transport not in TLS_SCHEMES:
         return {}
     given = address.ssl if not isinstance(address.ssl, bool) else {}
     options = {name.removeprefix("ssl_"): value for name, value in given.items()}
