@@ -93,7 +93,8 @@ def _command_errors(reports: Reports) -> Iterator[None]:
 
 def _reason(error: Exception) -> str:
     """Return an error's text without its AMQP method and reply code."""
-    text = str(getattr(error, "reply_text", None) or error)
+    reply = error.reply_text if isinstance(error, exceptions.AMQPError | errors.AMQPError) else ""
+    text = reply or str(error)
     code, _, rest = text.partition(" - ")
     return rest if rest and code.isupper() else text
 
