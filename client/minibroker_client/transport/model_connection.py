@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
 from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.core.delivery_reader import DeliveryReader
@@ -34,6 +35,11 @@ from .base import (
 )
 from .model_channel import MemoryChannel, PersistentChannel, to_client_error
 from .shared_brokers import Release
+
+if TYPE_CHECKING:
+    from minibroker.broker.broker import Broker
+    from minibroker.jobs.requests import JobRequest
+    from minibroker.model.contents import JobResult
 
 
 class ModelConnection(ConnectionExtras):
@@ -215,6 +221,14 @@ class MemoryConnection(ModelConnection):
                 return model.flow_control.detail
         except MiniBrokerError as error:
             raise self.handle_error(error, "basic.publish") from error
+
+    def run_job_request(self, request: JobRequest) -> JobResult:
+        """List or change jobs. This blocks; any thread may call it. Raises the broker's errors."""
+        from minibroker.model.jobs import check_access  # noqa: PLC0415 -- slow to import
+
+        check_access(self.inner, request)
+        broker = cast("Broker", self.inner._broker_ref)
+        return broker.contents._run_job_request(request, self.inner.vhost.name)
 
     def mark_bridge_source(self) -> None:
         """Let `drop_oldest` drop the deliveries that this connection has not acked."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeGuard, cast
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from minibroker.common.lazy_imports import LazyModule
 from minibroker.jobs.features import FEATURES
@@ -22,7 +22,6 @@ from ...transport.base import Listener
 from .base import COMPLETED, Shell
 
 if TYPE_CHECKING:
-    from minibroker.broker.broker import Broker
     from minibroker.jobs.requests import JobRequest
     from minibroker.model import jobs as model_jobs
     from minibroker.model.contents import JobResult
@@ -122,13 +121,7 @@ class LocalShell(Shell["MemoryChannel"]):
     @property
     def job_runner(self) -> Callable[[JobRequest], JobResult]:
         """The function for job requests; see `Shell.job_runner`."""
-        return self._run_job_request
-
-    def _run_job_request(self, request: JobRequest) -> JobResult:
-        local = self._inner.inner
-        model_jobs.check_access(local, request)
-        broker = cast("Broker", local._broker_ref)
-        return broker.contents._run_job_request(request, local.vhost.name)
+        return self._inner.run_job_request
 
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""

@@ -24,7 +24,6 @@ from ...serialization import typed_json
 from ..core.connection import RemoteConnection
 from ..core.fields import message_from_fields
 from ..core.queue import RemoteQueue
-from ..core.transport_connection import RemoteTransportConnection
 from . import job_statements
 from .database import Parameter, Row, array, escape
 from .statements import MAX_ID, encode_rows, parse_fields
@@ -45,9 +44,6 @@ class _Match(NamedTuple):
     fields: str | None
     deliveries: int
     is_retry: bool
-
-
-run_request = RemoteTransportConnection.run_job_request
 
 
 class Request:
