@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import ref
 
 from minibroker.common.real_time import monotonic
+from minibroker.common.urls import LOCAL_SCHEMES
 
-from .blocking.pulling import PULLING_SCHEMES, Puller, can_pull, empty_error
+from .blocking.pulling import Puller, can_pull, empty_error
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exceptions import AccessRefused
@@ -72,7 +73,7 @@ class SimpleBase:
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
-        self._in_process = self.channel._client.parameters.transport in PULLING_SCHEMES and (
+        self._in_process = self.channel._client.parameters.transport in LOCAL_SCHEMES and (
             not self.channel._client.parameters.is_shared_directory
         )
         if can_pull(self.queue, self.channel._client.parameters.transport):

@@ -31,6 +31,8 @@ BASE64_PASSWORD_SCHEMES = frozenset({"azureservicebus", "sqs"})
 """Schemes whose passwords are base64 keys that may contain `/`, and whose paths never
 contain `@`.
 """
+LOCAL_SCHEMES = frozenset({"file", "memory"})
+"""The schemes of a broker that the client itself starts, on the same machine."""
 HOSTLESS_SCHEMES = frozenset({"memory"})
 """Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
 _DRIVER_QUERY_SCHEMES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")

@@ -6,12 +6,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
+from ..settings.options import family_of
+
 if TYPE_CHECKING:
     from ..connection import Connection
 
 T = TypeVar("T")
-TLS_PORTS: dict[str, int] = dict.fromkeys(("amqp", "amqps", "minibroker", "minibrokers"), 5671)
-"""The default TLS port of each transport that uses a separate port for TLS."""
+TLS_PORTS = {"amqp": 5671, "minibroker": 5671}
+"""The default TLS port of each family of schemes that uses a separate port for TLS."""
 
 
 class Parameter(Generic[T]):
@@ -44,7 +46,7 @@ def default_port(connection: Connection) -> int | None:
     if (parameters.hostname or "").startswith("/"):
         return None
     default = connection.get_transport_cls().default_port
-    return TLS_PORTS.get(parameters.transport, default) if connection.ssl else default
+    return TLS_PORTS.get(family_of(parameters.transport), default) if connection.ssl else default
 
 
 def default_user(connection: Connection) -> str | None:

@@ -14,6 +14,7 @@ from queue import Empty
 
 from minibroker.common.publish_roles import hand_out
 from minibroker.common.real_time import monotonic
+from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import PSEUDO_QUEUE
 
@@ -29,10 +30,6 @@ from ..queue import Queue
 from ..support.prefetching import ack_and_convert
 from ..transport.base import ClientChannel, Delivery, Fetched
 
-PULLING_SCHEMES = frozenset({"file", "memory"})
-"""The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
-message would be too slow, so the others prefetch as in Kombu.
-"""
 ONE_AT_A_TIME = (spec.BasicQos(0, 1, False),)
 OPEN = ChannelState.OPEN  # a module constant is several times faster than an enum attribute
 
@@ -48,9 +45,10 @@ def can_pull(queue: Queue, scheme: str) -> bool:
     ):
         return False
     # Requeuing a prefetched message would count toward a delivery limit, on any transport.
-    return has_delivery_limit(arguments) or (
-        scheme in PULLING_SCHEMES and not queue.consumer_arguments
-    )
+    if has_delivery_limit(arguments):
+        return True
+    # Over a network, a round trip per message would be too slow, so `get` prefetches as in Kombu.
+    return scheme in LOCAL_SCHEMES and not queue.consumer_arguments
 
 
 def empty_error(channel: Channel, queue: Queue) -> Empty:

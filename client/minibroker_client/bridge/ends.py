@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar, cast
 
+from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.wire.amqp.spec import BasicQos, ConfirmSelect, ExchangeDeclare, QueueDeclare
 from minibroker.wire.native import BRIDGE_SOURCE
 
@@ -207,7 +208,7 @@ class End(ABC):
 
     def shut_down(self) -> None:
         """Close the connection, waiting at most `CLOSE_TIMEOUT` for a remote broker."""
-        if self.connection.parameters.transport in {"memory", "file"}:
+        if self.connection.parameters.transport in LOCAL_SCHEMES:
             self.close()
             return
         closing = threading.Thread(target=self.close, name=f"close {self.url}", daemon=True)

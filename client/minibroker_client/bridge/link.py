@@ -17,6 +17,7 @@ from typing import Any, Literal, cast, get_args
 
 from minibroker.common.advice import closest_match, did_you_mean, warn_user
 from minibroker.common.safe_text import safe_message
+from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.common.userfiles import parse_toml, read_text
 from minibroker.errors import PreconditionFailed
 from minibroker.model.arguments import QueueDeclaration, parse_queue
@@ -52,7 +53,6 @@ DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
 _SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.schemes.split())
 """The URL schemes for which all transport options are known, and can be validated."""
-_IN_PROCESS_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes whose broker runs in this process."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
@@ -438,7 +438,7 @@ def _check_arguments(link: BridgeLink) -> None:
             "queue_arguments: a stream cannot be a source, because acks do not remove its "
             "messages; use a classic or quorum queue"
         )
-    if link._source_connection().parameters.transport in _IN_PROCESS_SCHEMES:
+    if link._source_connection().parameters.transport in LOCAL_SCHEMES:
         declared = QueueDeclaration(link.queue, durable=True, arguments=dict(arguments))
         try:
             parse_queue(declared, get_profile())
