@@ -53,7 +53,6 @@ DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
 _SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.schemes.split())
 """The URL schemes for which all transport options are known, and can be validated."""
-"""The URL schemes whose broker runs in this process."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
 Policy = Literal["retry", "drop", "dead-letter"]
