@@ -65,6 +65,13 @@ def test_built_in_exchanges_are_not_declared() -> None:
     ]  # fmt: skip
 
 
+def test_a_message_without_permission_counts_as_rejected(broker: Broker, targets: Targets) -> None:
+    broker.set_permissions("guest", write="^$")
+    targets.publish(published("amq.topic", "a"))
+    targets.wait_for_confirms()
+    assert targets.counts == Counts(published=1, refused=1)
+
+
 def test_everything_is_declared_and_bound(broker: Broker, targets: Targets) -> None:
     events = (
         exchange("amq.topic"), exchange("e"), exchange("f"), queue("q"),
