@@ -27,7 +27,7 @@ class FakeClient:
 
     where = "mqtt://here/"
     closed = False
-    confirms = None
+    publish_tracker = None
     session_present = True
 
     def __init__(self) -> None:
