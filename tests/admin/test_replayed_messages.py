@@ -65,10 +65,15 @@ def test_built_in_exchanges_are_not_declared() -> None:
     ]  # fmt: skip
 
 
-def test_a_message_without_permission_counts_as_rejected(broker: Broker, targets: Targets) -> None:
-    broker.set_permissions("guest", write="^$")
-    targets.publish(published("amq.topic", "a"))
-    targets.wait_for_confirms()
+def test_a_message_without_permission_counts_as_rejected(broker: Broker) -> None:
+    broker.add_user("reader", password="secret")
+    broker.set_permissions("reader", write="^$")
+    with (
+        broker.listen(port=0) as server,
+        Targets(f"amqp://reader:secret@127.0.0.1:{server.port}") as targets,
+    ):
+        targets.publish(published("amq.topic", "a"))
+        targets.wait_for_confirms()
     assert targets.counts == Counts(published=1, refused=1)
 
 
