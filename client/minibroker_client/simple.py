@@ -57,6 +57,7 @@ class SimpleBase:
 
     Empty = Empty
     _puller: Puller | None = None
+    _consuming = False
 
     def __init__(
         self,
@@ -72,7 +73,6 @@ class SimpleBase:
         self.queue = consumer.queues[0]
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
-        self._consuming = False
         self._in_process = self.channel._client.parameters.transport in LOCAL_SCHEMES and (
             not self.channel._client.parameters.is_shared_directory
         )
@@ -96,7 +96,7 @@ class SimpleBase:
     def __del__(self) -> None:
         """Close the queue object, because its prefetched messages can no longer be read."""
         puller = self._puller
-        if not (getattr(self, "_consuming", False) or (puller and puller.holds_undecodable)):
+        if not (self._consuming or (puller and puller.holds_undecodable)):
             return
         with suppress(Exception):  # The connection may be lost or the interpreter exiting.
             if next(reversed(_gc_phases)) == "start":

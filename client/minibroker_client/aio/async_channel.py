@@ -554,7 +554,8 @@ class Channel:
             return False
         if isinstance(error, RecoverableConnectionError):  # the channel was already closed
             return True
-        return raw.unconfirmed > 1 or getattr(error, "method", "") != "basic.publish"
+        is_publish_error = isinstance(error, AMQPError) and error.method == "basic.publish"
+        return raw.unconfirmed > 1 or not is_publish_error
 
     async def _publish(  # noqa: PLR0913 -- as publish
         self,
