@@ -27,7 +27,7 @@ from .base import (
     answer_to,
 )
 from .property_records import to_field_table
-from .renamed import CHANNEL_NAMES, Proxy, with_both_names, with_old_names
+from .renamed import CHANNEL_NAMES, Proxy, with_attribute, with_both_names, with_old_names
 
 _BINDS = "destination source routing_key arguments"
 _QUEUE_BINDS = "queue exchange routing_key arguments"
@@ -100,16 +100,11 @@ class _Connection(Proxy[Connection]):
 
 
 def _with_extras(channel: TransportChannel) -> TransportChannel:
-    """Set the missing `ChannelExtras` on a channel. Only one that cannot store them is wrapped."""
+    """Set the missing `ChannelExtras` on a channel."""
     defaults = {"directory_id": "", "socket_channel": None, "publish_tracker": PublishTracker()}
     for name, default in defaults.items():
-        if hasattr(channel, name):
-            continue
-        try:
-            object.__setattr__(channel, name, default)  # a proxy's own `__setattr__` may forward
-        except AttributeError:
-            channel = cast("TransportChannel", Proxy(channel))
-            setattr(channel, name, default)
+        if not hasattr(channel, name):
+            channel = with_attribute(channel, name, default)
     return channel
 
 

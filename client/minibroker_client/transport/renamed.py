@@ -73,8 +73,7 @@ def implemented_name(target: object, name: str) -> str:
 def with_both_names(channel: T) -> T:
     """Make a third-party channel's renamed methods available under both names, and return it.
 
-    The missing name is set on the instance, so that other calls pay for no proxy. Only a channel
-    that cannot store attributes is wrapped.
+    The missing name is set on the instance, so that other calls pay for no proxy.
     """
     for name, old_name in CHANNEL_NAMES.items():
         used = implemented_name(channel, name)
@@ -82,11 +81,17 @@ def with_both_names(channel: T) -> T:
         method = getattr(channel, used, None)
         if method is None or getattr(channel, other, None) == method or _overrides(channel, other):
             continue
-        try:
-            object.__setattr__(channel, other, method)  # a proxy's own `__setattr__` may forward
-        except AttributeError:
-            channel = cast("T", Proxy(channel))
-            setattr(channel, other, method)
+        channel = with_attribute(channel, other, method)
+    return channel
+
+
+def with_attribute(channel: T, name: str, value: object) -> T:
+    """Set an attribute on a channel and return it. Only one that cannot store it is wrapped."""
+    try:
+        object.__setattr__(channel, name, value)  # a proxy's own `__setattr__` may forward
+    except AttributeError:
+        channel = cast("T", Proxy(channel))
+        setattr(channel, name, value)
     return channel
 
 
