@@ -52,7 +52,7 @@ class _ReleasedDriver(Proxy[Any]):
         self.register_queue = getattr(inner, implemented_name(inner, "register_queue"))
 
     @property  # type: ignore[misc]  # read-only
-    def __class__(self) -> type:
+    def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride]  # read-only
         """The driver's class, so that `isinstance` finds a base such as `LeasesByLevels`."""
         return type(self._inner)
 

@@ -7,11 +7,12 @@ from threading import RLock
 from typing import Any, Protocol, TypeAlias
 
 from ..exceptions import MessageReturned
+from ..lifecycle.publishes import PublishTracker
 from ..lifecycle.reconnect import Outage
-from ..lifecycle.steps import MaybeAwaitable, run
+from ..lifecycle.steps import MaybeAwaitable, SocketChannel, run
 from ..lifecycle.topology import Topology
 from ..settings.records import RetrySettings, Settings
-from ..transport.base import Capabilities, ChannelExtras, Listener, PropertyValues, Returned
+from ..transport.base import Capabilities, Listener, PropertyValues, Returned
 
 Recovery: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 """A part of sending that needs replies from the broker, such as opening a channel."""
@@ -46,8 +47,15 @@ class Waiter(Protocol):
         """End the wait, with the error that was claimed, if any."""
 
 
-class SendingChannel(ChannelExtras, Protocol):
-    """The part of a `TransportChannel` that sends stored messages."""
+class SendingChannel(Protocol):
+    """The part of a `ClientChannel` that sends stored messages."""
+
+    publish_tracker: PublishTracker
+
+    @property
+    def socket_channel(self) -> SocketChannel | None:
+        """The socket channel behind this one, or `None`."""
+        ...
 
     @property
     def closed(self) -> bool:

@@ -28,9 +28,11 @@ class Tracer(Protocol):
 
         The context yields the headers to send instead of `headers`.
         """
+        ...
 
     def processing(self, message: Any, queue: str) -> AbstractContextManager[object]:
         """Trace a job, from the start of its handler to its ack."""
+        ...
 
     def on_failure(self, name: str, error: BaseException) -> None:
         """Record that the current job has failed, and is being retried or dead-lettered."""
@@ -40,9 +42,11 @@ class Tracer(Protocol):
 
     def trace_receiver(self, receive: Receiver, channel: Any) -> Receiver:
         """Wrap the function that passes a blocking consumer's deliveries to its callbacks."""
+        ...
 
     def trace_callback(self, callback: Callable[[Any], object]) -> Callable[[Any], object]:
         """Wrap an asyncio consumer's callback, which may return an awaitable."""
+        ...
 
 
 class Untraced(partial[object]):

@@ -27,8 +27,6 @@ FATAL_ERRORS = (*CONNECTION_ERRORS, PublisherBlocked)
 class LoopChannel(SendingChannel):
     """A channel of a shell, which reports each answered and each blocked publish to a callback."""
 
-    directory_id = ""
-    socket_channel = None
     _raw: ChannelIO
 
     def __init__(
@@ -49,6 +47,11 @@ class LoopChannel(SendingChannel):
         listener = Listener(listener.returned, at_once=True, closed=self._on_closed)
         self._raw = await resolve(self._shell.channel(listener))
         await resolve(self._raw.call(ConfirmSelect()))
+
+    @property
+    def socket_channel(self) -> None:
+        """`None`, because the outbox must not wait for the socket on the event loop."""
+        return None
 
     @property
     def closed(self) -> bool:
