@@ -186,7 +186,7 @@ def explain_caller_error(evidence: Evidence) -> Cause:
     if evidence.caller_error is not None:
         text = (
             f"the application raised {type(evidence.raised).__name__} to its caller: check that "
-            f"callers handle it, or {advice}"
+            f"callers handle it, or {advice}{BACKGROUND_TASK * evidence.is_from_asgi}"
         )
     else:
         difference = "has other output" if evidence.is_command else "failed on another line"

@@ -25,6 +25,7 @@ from .trial import Trial, Variant
 from .verdict import Facts
 
 EARLY_ACK = "ack before the work"
+ASGI_ARGUMENTS = frozenset({"scope", "receive", "send"})
 
 
 class CallerError(Enum):
@@ -309,6 +310,12 @@ class Evidence:
         """Whether an outage has started before the application had any connection."""
         returning = self.trial.returning
         return self.trial.starts_with_outage and returning is not None and not returning.dropped
+
+    @property
+    def is_from_asgi(self) -> bool:
+        """Whether the test's exception has passed through an ASGI application."""
+        frames = traceback.walk_tb(None if self.raised is None else self.raised.__traceback__)
+        return any(ASGI_ARGUMENTS.issubset(each.f_code.co_varnames) for each, _ in frames)
 
     @property
     def is_celery_task(self) -> bool:

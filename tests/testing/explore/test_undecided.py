@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ...support.installed import require_module
+
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
@@ -98,6 +100,19 @@ def test_inconclusive_failure_is_undecided(explore):
     explore(tests, STRICT).assert_outcomes(failed=1)
 
 
+WEB = """
+from fastapi import BackgroundTasks, FastAPI
+from service import send
+
+def create(target):
+    api = FastAPI()
+
+    @api.post("/orders")
+    def order(tasks: BackgroundTasks):
+        tasks.add_task(send, target, 7, attempts=1)
+
+    return api
+"""
 HINTS = "background task", "log line", "not connected again"
 
 
@@ -106,12 +121,17 @@ HINTS = "background task", "log line", "not connected again"
     [
         ("send(broker, 7, attempts=1)", "nack", []),
         ("send(broker, 7, attempts=1)", "lose-publish", ["not connected again"]),
+        ("TestClient(web.create(broker)).post('/orders')", "nack", ["background task"]),
         ("assert raising(lambda: send(broker, 7, attempts=1)) is None", "nack", ["log line"]),
     ],
-    ids=["exception", "lost connection", "other line"],
+    ids=["exception", "lost connection", "ASGI", "other line"],
 )
-def test_note_mentions_only_what_could_explain_it(explore, act, fault, hints):
+def test_note_mentions_only_what_could_explain_it(explore, pytester, act, fault, hints):
+    require_module("fastapi")
+    pytester.makepyfile(web=WEB)
     tests = f"""
+        {"import web; from fastapi.testclient import TestClient" * ("web" in act)}
+
         def raising(function):
             with suppress(MiniBrokerClientError):
                 return function() and None
@@ -121,7 +141,8 @@ def test_note_mentions_only_what_could_explain_it(explore, act, fault, hints):
             {act}
             broker.assert_queue("orders", ready=1)
     """
-    result = explore(tests, f"--minibroker-case={fault}:orders:1")
+    options = f"--minibroker-case={fault}:orders:1", "-Wignore"  # Starlette deprecates httpx
+    result = explore(tests, *options, in_subprocess="web" in act)
     note = " ".join(result.stdout.str().split()).partition("Result:")[2].partition("Fault:")[0]
     assert (result.ret, [each for each in HINTS if each in note]) == (0, hints)
     assert "silent loss:" not in note
