@@ -18,11 +18,7 @@ class Tracer(Protocol):
     """The receiver of the hooks."""
 
     def publishing(
-        self,
-        exchange: str,
-        routing_key: str,
-        properties: Sequence[Mapping[str, Any]],
-        headers: Mapping[str, Any] | None,
+        self, queue: str, properties: Sequence[Mapping[str, Any]], headers: Mapping[str, Any] | None
     ) -> AbstractContextManager[dict[str, Any]]:
         """Trace the publish of jobs, given each one's properties. Every send path must use this.
 

@@ -12,7 +12,6 @@ from ..aio.async_connection import Connection
 from ..aio.batches import BatchPublisher, TrackedMessage
 from ..exceptions import AccessRefused
 from ..lifecycle.steps import TRANSPORT_ERRORS
-from ..support import trace_hooks
 from ..transport.base import Declared
 
 MAX_POOLED_CHANNELS = 32
@@ -75,12 +74,7 @@ class ChannelPool:
             pending = [each for each in messages if each.state != "confirmed"]
             try:
                 publisher = BatchPublisher(self.shell, raw, exchange, routing_key, mandatory)
-                if (tracer := trace_hooks.tracer) is None:
-                    await publisher.publish(pending, headers)
-                else:
-                    properties = [each.properties for each in pending]
-                    with tracer.publishing(exchange, routing_key, properties, headers) as traced:
-                        await publisher.publish(pending, traced)
+                await publisher.publish(pending, headers)
             except ERRORS as error:
                 channel._on_error(raw, error)
                 raise

@@ -25,7 +25,7 @@ import math
 from contextlib import suppress
 from datetime import timedelta
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from minibroker.jobs.features import MAX_JOB_DELAY
 from minibroker.jobs.names import DUE, STAGES, START, TIMER, delay_prefix
@@ -73,23 +73,29 @@ class DelayStages:
         self._pool, self._queue, self._max_timer_delay = pool, queue, max_timer_delay
         self._declared: set[str] = set()
 
-    async def send(self, outgoing: Outgoing, messages: list[JobMessage]) -> None:
+    async def send(
+        self, outgoing: Outgoing, messages: list[JobMessage], headers: dict[str, Any]
+    ) -> None:
         """Publish messages that reach the work queue after their delay."""
         if not self._max_timer_delay:
-            await self._send(outgoing, messages, 0)
+            await self._send(outgoing, messages, headers, 0)
             return
+        held = min(outgoing.delay, self._max_timer_delay)
         try:
-            await self._send(outgoing, messages, min(outgoing.delay, self._max_timer_delay))
+            await self._send(outgoing, messages, headers, held)
         except AccessRefused as error:  # the user's permissions may list only the stages
-            await self._send(outgoing, messages, 0)
+            await self._send(outgoing, messages, headers, 0)
             self._max_timer_delay = 0
             logger.warning("downtime can add to the delays for queue %r: %s", self._queue, error)
 
-    async def _send(self, outgoing: Outgoing, messages: list[JobMessage], held: int) -> None:
+    async def _send(
+        self, outgoing: Outgoing, messages: list[JobMessage], headers: dict[str, Any], held: int
+    ) -> None:
         """Publish messages that spend the first `held` milliseconds in the timer exchange."""
         # A quorum queue expires only its next message, which depends on the priorities in it.
         prefix = delay_prefix(self._queue, outgoing.priority)
-        headers = {"x-delay": held} if held else None
+        if held:
+            headers = headers | {"x-delay": held}
         route = [TIMER if held else START, *stages_of(outgoing.delay - held), DUE]
         try:
             async with self._pool.channel() as channel:
