@@ -20,13 +20,13 @@ from minibroker.node.option_table import LISTEN, OPTIONS, USER, Option
 from minibroker.node.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.server.settings import NO_TIMEOUT
 from minibroker_client.bridge import BridgeLink
+from minibroker_client.network.dialling import TLS_OPTIONS
 from minibroker_client.settings.entry_points import ASYNCIO, BRIDGE, WORKER
 from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
 from minibroker_client.settings.options import Option as TransportOption
 from minibroker_client.settings.queries import SECRETS
 from minibroker_client.settings.tls import SUPPORTED_KEYS
-from minibroker_client.transport.dialling import TLS_OPTIONS
 from table_text import attribute_texts, cell
 from testing_tables import testing_tables
 

@@ -29,21 +29,21 @@ from .exceptions import (
 from .lifecycle.channel import ChannelLifecycle, ChannelState
 from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
-from .lifecycle.publishes import nack_error, with_reason
-from .lifecycle.steps import (
+from .lifecycle.unavailable import as_unavailable
+from .message import Message, ReceivedMessage, SettledMessage, returned_error
+from .settings.queue_arguments import to_rabbitmq_queue_arguments
+from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
+from .transport.base import Arguments, ClientChannel, Declared, Delivery, Listener, Returned
+from .transport.deadlines import ReplyDeadline
+from .transport.method_fields import body_bytes
+from .transport.property_records import to_field_table
+from .transport.publishes import nack_error, with_reason
+from .transport.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
     ChannelSource,
     run,
 )
-from .lifecycle.unavailable import as_unavailable
-from .message import Message, ReceivedMessage, SettledMessage, returned_error
-from .protocol.deadlines import ReplyDeadline
-from .protocol.method_fields import body_bytes
-from .support.queue_arguments import to_rabbitmq_queue_arguments
-from .support.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
-from .transport.base import Arguments, ClientChannel, Declared, Delivery, Listener, Returned
-from .transport.property_records import to_field_table
 
 if TYPE_CHECKING:
     from .blocking.connection_pool import ChannelPool

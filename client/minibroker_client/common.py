@@ -15,9 +15,9 @@ from .blocking.declaring import maybe_declare
 from .channel import Channel
 from .exchange import Exchange
 from .message import Message
-from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .serialization import registry
+from .transport.deadlines import ReplyDeadline
 from .utils import uuid
 
 if TYPE_CHECKING:

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from minibroker.common.compression import CODECS, CodecNotInstalled, OutputTooLarge, check_size
+from minibroker.common.entry_points import load_entry_points
 
 from .exceptions import (
     CompressionNotInstalled,
@@ -28,7 +29,6 @@ from .exceptions import (
     EncodeError,
     SerializationError,
 )
-from .support.entry_points import load_entry_points
 
 Encoder = Callable[[Any], bytes]
 Decoder = Callable[[Any], bytes]

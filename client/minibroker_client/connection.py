@@ -31,7 +31,6 @@ from .lifecycle.connection import ConnectionState
 from .lifecycle.reconnect import (
     FAILOVER_STRATEGIES,
 )
-from .lifecycle.steps import run
 from .producer import Producer
 from .queue import Queue
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
@@ -42,6 +41,7 @@ from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
 from .transport.base import Capabilities, EmbeddedBroker, Transport
 from .transport.kombu import KombuTransport, transport_class
+from .transport.steps import run
 
 if TYPE_CHECKING:
     from .outbox.buffer import Buffer
@@ -202,7 +202,7 @@ class Connection:
     def _transport_for(self, parameters: Parameters) -> Transport:
         if not parameters.is_shared_directory:
             return self._transport_of(parameters.transport)
-        from .transport import shared_directory  # noqa: PLC0415 -- like every transport
+        from .network import shared_directory  # noqa: PLC0415 -- like every transport
 
         return shared_directory.transport
 

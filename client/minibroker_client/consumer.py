@@ -13,18 +13,18 @@ from minibroker.common.publish_roles import hand_out
 
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
+from .lifecycle import trace_hooks
 from .lifecycle.consumers import QUORUM_PREFETCH, has_delivery_limit
 from .lifecycle.deliveries import DeliveryBuffer
-from .message import Message, ReceivedMessage, SettledMessage
-from .queue import Queue
-from .serialization import prepare_accept_content, registry
-from .settings.spelling import suggest_keywords
-from .support import trace_hooks
-from .support.prefetching import (
+from .lifecycle.prefetching import (
     ack_and_convert,
     should_ack_on_read,
     without_consumer_timeout,
 )
+from .message import Message, ReceivedMessage, SettledMessage
+from .queue import Queue
+from .serialization import prepare_accept_content, registry
+from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
 
 if TYPE_CHECKING:

@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping
 from fnmatch import fnmatch
 from typing import Any
 
-from .support.entry_points import load_entry_points
+from minibroker.common.entry_points import load_entry_points
+
 from .utils.encoding import bytes_to_str
 
 __all__ = [

@@ -18,7 +18,7 @@ from .consumer import Consumer
 from .exceptions import ConnectionLost, ConsumerCancelled, OperationalError
 from .message import Message
 from .producer import Producer
-from .protocol.deadlines import ReplyDeadline
+from .transport.deadlines import ReplyDeadline
 from .utils.limits import TokenBucket
 from .utils.objects import cached_property
 

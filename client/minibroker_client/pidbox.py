@@ -26,8 +26,8 @@ from .exchange import Exchange
 from .matcher import match
 from .message import Message
 from .producer import Producer
-from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
+from .transport.deadlines import ReplyDeadline
 from .utils.functional import maybe_evaluate, reprcall
 
 __all__ = ["Mailbox", "Node"]

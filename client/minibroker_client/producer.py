@@ -18,12 +18,12 @@ from .compression import compress
 from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .message import Message, copied
-from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .serialization import dumps
+from .settings.queue_arguments import milliseconds
 from .settings.spelling import suggest_keywords
-from .support.queue_arguments import milliseconds
-from .support.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
+from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
+from .transport.deadlines import ReplyDeadline
 from .transport.property_records import PerMessageProperties, with_message_properties
 
 if TYPE_CHECKING:

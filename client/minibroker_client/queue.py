@@ -15,8 +15,8 @@ from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
 from .message import Message
 from .serialization import prepare_accept_content
+from .settings.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .settings.spelling import suggest_keywords
-from .support.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .transport.base import Arguments, Declared
 
 if TYPE_CHECKING:

@@ -21,16 +21,16 @@ from .exceptions import AccessRefused
 from .exchange import Exchange
 from .message import Message, ReceivedMessage
 from .producer import Producer
-from .protocol.deadlines import (
+from .queue import Queue
+from .settings.spelling import suggest_keywords
+from .transport.base import SHARED_BUFFER, UnknownCount
+from .transport.deadlines import (
     REPLY_GRACE,
     ReplyDeadline,
     ReplyTimeout,
     current_deadline,
     time_until,
 )
-from .queue import Queue
-from .settings.spelling import suggest_keywords
-from .transport.base import SHARED_BUFFER, UnknownCount
 
 if TYPE_CHECKING:
     from .connection import Connection

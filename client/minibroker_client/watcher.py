@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Self
 from minibroker.common import forks
 from minibroker.common.real_time import NothingPending, monotonic
 
+from .blocking.event_sources import LocalSource, SocketSource, event_source
 from .blocking.redialling import Redialler
 from .exceptions import ConnectionLost
-from .transport.event_sources import LocalSource, SocketSource, event_source
 from .transport.wakeups import CallbackWakeup, SocketWakeup
 
 if TYPE_CHECKING:

@@ -14,14 +14,14 @@ from typing import Any, Self, TypeAlias
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
-from minibroker_client.lifecycle.publishes import (
+from minibroker_client.transport.base import ClientChannel, Listener
+from minibroker_client.transport.publishes import (
     Outcome,
     can_detect_unroutable,
     may_delay_by_declarations,
     outcome_of,
     with_reason,
 )
-from minibroker_client.transport.base import ClientChannel, Listener
 
 from ..common.safe_text import safe_message
 from ..recording import Topology

@@ -10,8 +10,8 @@ import pytest
 
 from minibroker_client import Connection, aio, parse_url
 from minibroker_client.bridge import BridgeLink
+from minibroker_client.network.dialling import tls_context
 from minibroker_client.settings.parameters import Parameters
-from minibroker_client.transport.dialling import tls_context
 
 from ..support.platforms import requires
 

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.common import entry_points as extensions
 from minibroker.common.advice import UsageWarning
 from minibroker_client.compression import GROUP, CompressionRegistry
 from minibroker_client.exceptions import CompressionNotInstalled, SerializerNotInstalled
 from minibroker_client.matcher import MatcherRegistry
 from minibroker_client.serialization.serializers import SerializerRegistry
-from minibroker_client.support import entry_points as extensions
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -18,10 +18,11 @@ ENTRIES = [
     "minibroker", "minibroker.broker", "minibroker.errors", "minibroker_client",
     "minibroker_client.aio", "minibroker_client.bridge", "minibroker_client.backends.redis",
     "minibroker_client.exceptions", "minibroker_client.message", "minibroker_client.pools",
-    "minibroker_client.protocol.amqp_client", "minibroker_client.protocol.native_client",
+    "minibroker_client.network.protocol.amqp_client",
+    "minibroker_client.network.protocol.native_client",
     "minibroker_client.remote", "minibroker_client.serialization", "minibroker_client.simple",
-    "minibroker_client.transport.amqp", "minibroker_client.transport.file",
-    "minibroker_client.transport.memory", "minibroker_client.transport.native",
+    "minibroker_client.network.amqp", "minibroker_client.local.file",
+    "minibroker_client.local.memory", "minibroker_client.network.native",
     "minibroker_client.utils",
 ]  # fmt: skip
 
@@ -99,8 +100,14 @@ def importlib_bootstrap() -> object:
 @pytest.mark.parametrize(
     "names",
     [
-        ("minibroker_client.protocol.amqp_client", "minibroker_client.protocol.native_client"),
-        ("minibroker_client.protocol.native_client", "minibroker_client.protocol.amqp_client"),
+        (
+            "minibroker_client.network.protocol.amqp_client",
+            "minibroker_client.network.protocol.native_client",
+        ),
+        (
+            "minibroker_client.network.protocol.native_client",
+            "minibroker_client.network.protocol.amqp_client",
+        ),
         ("minibroker_client", "minibroker_client.exceptions"),
     ],
 )

@@ -23,7 +23,7 @@ UNUSED_FEATURES = {
     "minibroker.history", "minibroker.model.explaining", "minibroker.server",
     "minibroker.storage.inspection", "minibroker.wire.amqp1", "minibroker_client.outbox",
 }  # fmt: skip
-NETWORK = {"hashlib", "socket", "ssl", "minibroker_client.protocol.amqp_client"}
+NETWORK = {"hashlib", "socket", "ssl", "minibroker_client.network.protocol.amqp_client"}
 PUT = """
 from minibroker_client import Connection
 with Connection(sys.argv[1]) as connection:
@@ -65,9 +65,10 @@ def test_program_imports_only_what_it_uses(name: str, tmp_path: Path) -> None:
 def test_sending_a_job_loads_neither_the_worker_nor_unused_transports(kind, tmp_path) -> None:
     program = "from minibroker_client import JobClient\nJobClient(sys.argv[1]).send('jobs', 1)"
     unused = {
-        "email", "minibroker_client.backends.core", "minibroker_client.transport.shared_directory",
+        "email", "minibroker_client.backends.core", "minibroker_client.network.shared_directory",
         "minibroker_client.workers.job", "minibroker_client.workers.worker",
-        "minibroker_client.protocol.channel" if kind == "file" else "minibroker.model.queues",
+        "minibroker_client.network.protocol.channel" if kind == "file"
+        else "minibroker.model.queues",
     }  # fmt: skip
     with Broker() as broker:
         url = broker.listen().url if kind == "amqp" else tmp_path.as_uri()
@@ -118,7 +119,7 @@ broker = Broker(data=sys.argv[1])
 
 @pytest.mark.integration
 def test_native_protocol_client_does_not_import_the_broker() -> None:
-    program = "import minibroker_client.connection, minibroker_client.transport.native"
+    program = "import minibroker_client.connection, minibroker_client.network.native"
     unused = {"asyncio", "minibroker.broker", "minibroker.model", "minibroker.storage.journal"}
     assert modules_after(program) & (NEVER_NEEDED | unused) == set()
 

@@ -14,6 +14,7 @@ import pytest
 from minibroker.shared import take_over
 from minibroker_client import Connection
 from minibroker_client import watcher as watcher_module
+from minibroker_client.blocking import event_sources
 from minibroker_client.exceptions import (
     ConnectionForced,
     NotAllowed,
@@ -21,7 +22,7 @@ from minibroker_client.exceptions import (
     OperationalError,
     RecoverableConnectionError,
 )
-from minibroker_client.transport import event_sources, wakeups
+from minibroker_client.transport import wakeups
 
 from ..support.forking import FORK_MARKS, run_in_fork
 from ..support.waiting import TIMEOUT

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker
-from minibroker_client.transport.memory import brokers
+from minibroker_client.local.memory import brokers
 
 from .example_servers import SCHEMES, empty_namespace, with_test_urls
 

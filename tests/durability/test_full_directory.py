@@ -18,8 +18,8 @@ from minibroker.storage.segments.reserve import DiskReserve
 from minibroker_client import Connection, JobClient, Queue, Worker, aio, exceptions
 from minibroker_client.aio.shells import sockets
 from minibroker_client.bridge import Bridge, BridgeLink
-from minibroker_client.transport import socket_connection
-from minibroker_client.transport.file import directories
+from minibroker_client.local.file import directories
+from minibroker_client.network import socket_connection
 
 from ..shared import processes
 from ..support.platforms import skip_under_wine

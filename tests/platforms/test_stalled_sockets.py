@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker_client.aio.shells import stalls
-from minibroker_client.transport.nonblocking import NonBlockingSocket
+from minibroker_client.network.nonblocking import NonBlockingSocket
 
 from ..support.waiting import TIMEOUT, async_wait_until, wait_until
 

@@ -14,7 +14,7 @@ from minibroker.errors import LogLocked
 from minibroker.shared import handshake, listener
 from minibroker_client import Connection, aio
 from minibroker_client.exceptions import NotFound, PublisherBlocked
-from minibroker_client.transport import shared_directory
+from minibroker_client.network import shared_directory
 
 from ..support.waiting import TIMEOUT, wait_until
 from .processes import each_socket, posix_only, run, shared_files

@@ -12,7 +12,7 @@ from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.connection import _State as ConnectionState
 from minibroker_client.lifecycle.consumers import Consumers
 from minibroker_client.lifecycle.deliveries import DeliveryBuffer
-from minibroker_client.lifecycle.publishes import PublishTracker
+from minibroker_client.transport.publishes import PublishTracker
 
 from .invariants import check_invariants
 

@@ -15,8 +15,8 @@ from itertools import cycle, islice
 from typing import TYPE_CHECKING
 
 from minibroker import Broker
+from minibroker.common.loop_thread import LoopThread
 from minibroker_client import Connection, Worker
-from minibroker_client.support.loop_thread import LoopThread
 
 from ...harness.messages import as_dicts
 from ...harness.race import Contender, Race

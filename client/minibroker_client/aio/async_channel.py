@@ -22,6 +22,7 @@ from ..exceptions import (
     PublisherRefused,
     RecoverableConnectionError,
 )
+from ..lifecycle import trace_hooks
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
 from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
 from ..lifecycle.missing_queues import (
@@ -29,15 +30,14 @@ from ..lifecycle.missing_queues import (
     needs_node_check,
     suspend_if_node_is_down,
 )
-from ..lifecycle.publishes import nack_error
 from ..lifecycle.reconnect import Backoff
-from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
-from ..protocol.method_fields import body_bytes
-from ..support import trace_hooks
 from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
+from ..transport.method_fields import body_bytes
 from ..transport.property_records import to_field_table
+from ..transport.publishes import nack_error
+from ..transport.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator

@@ -23,12 +23,12 @@ from ..lifecycle.reconnect import (
     reconnect,
 )
 from ..lifecycle.recovery import ExclusiveQueueLocked
-from ..lifecycle.steps import ChannelIO
 from ..lifecycle.topology import Topology
 from ..serialization import prepare_accept_content
 from ..settings.parameters import MASK, Parameters
 from ..settings.records import ONE_ROUND, RetrySettings, Settings
 from ..settings.resolving import settings_for
+from ..transport.steps import ChannelIO
 from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog

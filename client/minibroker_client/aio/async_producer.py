@@ -10,7 +10,7 @@ from minibroker.common.advice import warn_user
 
 from ..exchange import maybe_delivery_mode
 from ..producer import Producer as BlockingProducer
-from ..support.sqs_arguments import DELAY_IGNORED
+from ..settings.sqs_arguments import DELAY_IGNORED
 from ..transport import get_transport
 from ..transport.base import Arguments
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import has_delivery_limit
-from ..support.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
+from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of

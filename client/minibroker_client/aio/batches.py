@@ -10,9 +10,9 @@ from math import inf
 from typing import Any, Literal, TypeAlias
 
 from ..exceptions import PublisherBlocked, PublisherRefused
-from ..lifecycle.publishes import MandatoryPublishes, nack_error
-from ..lifecycle.steps import ChannelIO, MaybeAwaitable
 from ..message import returned_error
+from ..transport.publishes import MandatoryPublishes, nack_error
+from ..transport.steps import ChannelIO, MaybeAwaitable
 from .shells.base import Shell
 
 Headers: TypeAlias = Mapping[str, Any] | None

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutine
 from typing import Any, TypeVar, cast
 
-from ..lifecycle.steps import TRANSPORT_ERRORS, MaybeAwaitable
+from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable
 
 T = TypeVar("T")
 CANCEL_TIMEOUT = 5.0

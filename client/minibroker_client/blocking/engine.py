@@ -25,10 +25,10 @@ from ..lifecycle.reconnect import (
     reconnect,
 )
 from ..lifecycle.recovery import ExclusiveQueueLocked
-from ..lifecycle.steps import run
-from ..protocol.deadlines import ReplyDeadline
 from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
 from ..transport.base import Address, ClientConnection
+from ..transport.deadlines import ReplyDeadline
+from ..transport.steps import run
 from .ensuring import call_with_retries
 from .retry import RetryPolicy
 

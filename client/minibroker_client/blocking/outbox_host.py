@@ -9,11 +9,11 @@ from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..lifecycle.reconnect import Outage
 from ..lifecycle.recovery import restore_topology
-from ..lifecycle.steps import run
 from ..lifecycle.topology import Topology
 from ..outbox.host import ConnectingHost, Publisher, SendingChannel, Session
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener
+from ..transport.steps import run
 from .engine import Engine, Lifecycle
 
 

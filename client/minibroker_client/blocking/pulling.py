@@ -23,12 +23,12 @@ from ..consumer import Consumer
 from ..lifecycle.channel import ChannelState
 from ..lifecycle.consumers import StartedConsumer, change_prefetch, has_delivery_limit
 from ..lifecycle.deliveries import DeliveryBuffer
-from ..lifecycle.steps import TRANSPORT_ERRORS, run
+from ..lifecycle.prefetching import ack_and_convert
 from ..message import ReceivedMessage, SettledMessage
-from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
 from ..queue import Queue
-from ..support.prefetching import ack_and_convert
 from ..transport.base import ClientChannel, Delivery, Fetched
+from ..transport.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
+from ..transport.steps import TRANSPORT_ERRORS, run
 
 ONE_AT_A_TIME = (spec.BasicQos(0, 1, False),)
 OPEN = ChannelState.OPEN  # a module constant is several times faster than an enum attribute

@@ -18,8 +18,8 @@ from ..lifecycle.missing_queues import (
     suspend_if_node_is_down,
 )
 from ..lifecycle.reconnect import Backoff
-from ..lifecycle.steps import run
-from ..protocol.deadlines import ReplyDeadline
+from ..transport.deadlines import ReplyDeadline
+from ..transport.steps import run
 
 if TYPE_CHECKING:
     from .engine import Engine, Lifecycle

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from minibroker.common.real_time import monotonic
 
 from ..exceptions import OperationalError
-from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..transport.base import ClientConnection
+from ..transport.steps import TRANSPORT_ERRORS
 
 if TYPE_CHECKING:
     from .engine import Engine, Lifecycle

@@ -13,7 +13,7 @@ from dataclasses import replace
 from minibroker.wire.amqp.spec import ExchangeDeclare, MethodRecord, QueueBind, QueueDeclare
 
 from ..exceptions import AccessRefused, NotFound, PreconditionFailed
-from ..support.reply_texts import names_delayed_exchange
+from ..lifecycle.reply_texts import names_delayed_exchange
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from ..transport.property_records import to_field_table

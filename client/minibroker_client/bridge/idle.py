@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import cast
 
+from ..blocking.event_sources import LocalConnection
+from ..network.nonblocking import wait_for_any
 from ..transport.base import ClientConnection
-from ..transport.event_sources import LocalConnection
-from ..transport.nonblocking import wait_for_any
 from ..transport.wakeups import SocketWakeup
 
 

@@ -26,6 +26,7 @@ from minibroker.model.profile import get_profile
 from minibroker.wire.amqp import encode_table
 
 from ..connection import Connection
+from ..network.dialling import TLS_OPTIONS
 from ..settings.entry_points import BRIDGE
 from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, families_of
 from ..settings.parameters import QUERY_PARTS, Parameters, destinations
@@ -34,7 +35,6 @@ from ..settings.resolving import resolve_options, settings_for
 from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
-from ..transport.dialling import TLS_OPTIONS
 from ..transport.property_records import to_field_table
 from .extensions import BridgeOnlyTransport
 from .locations import EndConnection, locations_of, parameters_of

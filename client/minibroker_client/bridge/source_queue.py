@@ -14,7 +14,7 @@ from typing import Any
 from minibroker.model.queues import Entry
 from minibroker.model.queues.entry_info import EntryInfo, entry_info
 
-from ..protocol.deliveries import BridgeDelivery
+from ..network.protocol.deliveries import BridgeDelivery
 from ..transport.base import Delivery
 from .transforms import OutgoingMessage
 

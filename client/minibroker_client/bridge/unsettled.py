@@ -16,7 +16,7 @@ from ..exceptions import (
     PreconditionFailed,
     SyntaxInvalid,
 )
-from ..support.reply_texts import is_topic_refused
+from ..lifecycle.reply_texts import is_topic_refused
 from .extensions import MessageForbidden
 from .transforms import OutgoingMessage
 

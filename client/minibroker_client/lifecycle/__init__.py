@@ -8,11 +8,11 @@ of waiting, and otherwise only read the state. See docs/design/client.md.
     channel      a channel's states, modes and prefetch limits
     consumers    a channel's consumers, and how they are cancelled, paused and restarted
     transaction  a channel's open transaction
-    publishes    `PublishTracker`: each publish ends as confirmed, nacked, returned or lost
     deliveries   `DeliveryBuffer`: each prefetched message is handed over or requeued
     policy       the deliberate differences between the two clients
     reconnect    the reconnect loop, its back-off and the failover strategies
     topology     the recorded declarations
     recovery     the replay of those declarations after a reconnect
-    steps        how one coroutine runs on both blocking and asyncio transports
+    prefetching  auto-ack for pull-style APIs, which must not lose unread messages
+    trace_hooks  the calls through which both clients report to `tracing`
 """

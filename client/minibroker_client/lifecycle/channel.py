@@ -13,8 +13,9 @@ from typing import Any, Protocol
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, RecoverableConnectionError
-from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Arguments, Delivery, Listener
+from ..transport.publishes import PublishTracker
+from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .consumers import (
     CancelCallback,
     Consumers,
@@ -24,8 +25,7 @@ from .consumers import (
     change_prefetch,
 )
 from .deliveries import DeliveryBuffer
-from .publishes import PublishTracker
-from .steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
+from .reply_texts import is_queue_unavailable
 from .transaction import Transaction
 
 

@@ -15,11 +15,11 @@ from typing import Generic, TypeVar
 from weakref import WeakSet
 
 from ..exceptions import ConnectionLost, RecoverableConnectionError
+from ..transport.steps import TRANSPORT_ERRORS, ConnectionIO, resolve
 from .channel import ChannelLifecycle, ChannelState
 from .consumers import StartedConsumer
 from .policy import RecoveryPolicy
 from .recovery import restore_topology
-from .steps import TRANSPORT_ERRORS, ConnectionIO, resolve
 from .topology import Topology
 
 T = TypeVar("T", bound=ConnectionIO)

@@ -13,17 +13,17 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import ChannelException, NotFound
-from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Arguments, Delivery, Listener
-from .deliveries import DeliveryBuffer
-from .policy import RecoveryPolicy
-from .steps import (
+from ..transport.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
     MaybeAwaitable,
     SocketChannel,
     resolve,
 )
+from .deliveries import DeliveryBuffer
+from .policy import RecoveryPolicy
+from .reply_texts import is_queue_unavailable
 from .topology import Topology
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Protocol, TypeVar
 
 from ..transport.base import Delivery
-from .steps import TRANSPORT_ERRORS, ChannelIO, resolve
+from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, resolve
 
 
 class BufferedMessage(Protocol):

@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 from minibroker.wire.amqp.spec import QueueDeclare
 
-from ..support.reply_texts import is_queue_unavailable
+from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable, resolve
 from .channel import ChannelLifecycle
 from .reconnect import Backoff
-from .steps import TRANSPORT_ERRORS, MaybeAwaitable, resolve
+from .reply_texts import is_queue_unavailable
 from .topology import Topology
 
 logger = logging.getLogger("minibroker_client.lifecycle.channel")

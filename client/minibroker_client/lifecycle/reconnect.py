@@ -17,7 +17,7 @@ from minibroker.common.advice import warn_user
 
 from ..exceptions import InternalError, RecoverableConnectionError
 from ..settings.records import RetrySettings
-from .steps import MaybeAwaitable, resolve
+from ..transport.steps import MaybeAwaitable, resolve
 
 TEMPORARY_ERRORS: tuple[type[Exception], ...] = RecoverableConnectionError, OSError, InternalError
 """The errors of an attempt that another URL or a later attempt may resolve. RabbitMQ reports an

@@ -9,10 +9,10 @@ from typing import Any, TypeAlias
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, RecoverableConnectionError, ResourceLocked
-from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Listener, name_of
+from ..transport.steps import ChannelIO, ChannelSource, resolve
 from .consumers import StartedConsumer
-from .steps import ChannelIO, ChannelSource, resolve
+from .reply_texts import is_queue_unavailable
 from .topology import Bind, Topology
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ConnectionLost, PreconditionFailed
-from .steps import TRANSPORT_ERRORS, ChannelIO, MaybeAwaitable, resolve
+from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, MaybeAwaitable, resolve
 
 Caller: TypeAlias = Callable[[Callable[[ChannelIO], MaybeAwaitable[Any]]], MaybeAwaitable[Any]]
 """Calls a function with the channel's current transport channel, reopening it if necessary."""

@@ -7,12 +7,12 @@ from threading import RLock
 from typing import Any, Protocol, TypeAlias
 
 from ..exceptions import MessageReturned
-from ..lifecycle.publishes import PublishTracker
 from ..lifecycle.reconnect import Outage
-from ..lifecycle.steps import MaybeAwaitable, SocketChannel, run
 from ..lifecycle.topology import Topology
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener, PropertyValues, Returned
+from ..transport.publishes import PublishTracker
+from ..transport.steps import MaybeAwaitable, SocketChannel, run
 
 Recovery: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 """A part of sending that needs replies from the broker, such as opening a channel."""

@@ -15,9 +15,9 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
 
 from ..exceptions import LeaseLost, RecoverableConnectionError
-from ..lifecycle.publishes import PublishTracker
 from ..transport.base import ClientChannel, Listener, TransportChannel, answer_to, name_of
 from ..transport.property_records import checked_record
+from ..transport.publishes import PublishTracker
 
 _DEFERRED = frozenset({
     spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.QueueBind,

@@ -11,9 +11,9 @@ from collections import deque
 from operator import attrgetter
 
 from ..exceptions import ChannelException, MessageNacked
-from ..lifecycle.publishes import nack_error, with_reason
 from ..message import returned_error
 from ..transport.base import Returned
+from ..transport.publishes import nack_error, with_reason
 from .expiry import Clock
 from .host import Host, Publisher, Waiter
 from .refusals import Refusals

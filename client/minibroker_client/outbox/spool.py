@@ -27,10 +27,10 @@ from minibroker.wire.amqp.spec import (
 
 from ..exceptions import BufferFull, OperationalError, PublisherBlocked
 from ..lifecycle.topology import Topology
+from ..local.model_channel import MemoryChannel
 from ..transport import get_transport
 from ..transport.base import Address, Listener, TransportChannel
 from ..transport.base import Connection as TransportConnection
-from ..transport.model_channel import MemoryChannel
 
 MESSAGES = "unconfirmed"
 DECLARATIONS = "declared"

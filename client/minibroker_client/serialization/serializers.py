@@ -9,8 +9,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from minibroker.common.entry_points import load_entry_points
+
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
-from ..support.entry_points import load_entry_points
 
 Encoder = Callable[[Any], bytes | str]
 Decoder = Callable[[Any], Any]

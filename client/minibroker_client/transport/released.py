@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, cast
 
 from minibroker.wire.amqp import spec
 
-from ..lifecycle.publishes import PublishTracker
 from .base import (
     Address,
     Connection,
@@ -27,6 +26,7 @@ from .base import (
     answer_to,
 )
 from .property_records import to_field_table
+from .publishes import PublishTracker
 from .renamed import CHANNEL_NAMES, Proxy, with_attribute, with_both_names, with_old_names
 
 _BINDS = "destination source routing_key arguments"

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from difflib import SequenceMatcher
 
-from ..support.kombu_version import version_info_t
+from .kombu_version import version_info_t
 
 __all__ = ["escape_regex", "fmatch_best", "fmatch_iter", "version_string_as_tuple"]
 

@@ -11,8 +11,8 @@ from ..aio.async_channel import ERRORS, Channel
 from ..aio.async_connection import Connection
 from ..aio.batches import BatchPublisher, TrackedMessage
 from ..exceptions import AccessRefused
-from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..transport.base import Declared
+from ..transport.steps import TRANSPORT_ERRORS
 
 MAX_POOLED_CHANNELS = 32
 

@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, TypeAlias
 
 from ..queue import Queue
-from ..support.queue_arguments import milliseconds
+from ..settings.queue_arguments import milliseconds
 from ..transport.base import Arguments
 from .failures import ErrorClasses, ErrorRules
 from .models import Model

@@ -18,7 +18,7 @@ from minibroker.jobs.headers import (
     RETRY_COUNT,
 )
 
-from ..support.message_groups import DEDUPLICATION_HEADER
+from ..settings.message_groups import DEDUPLICATION_HEADER
 
 SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from minibroker.common.publish_roles import Handling
 
 from ..aio.async_channel import Channel
-from ..lifecycle.steps import TRANSPORT_ERRORS
+from ..transport.steps import TRANSPORT_ERRORS
 from .common import POLL_INTERVAL
 from .handlers import Handler
 from .job import Job

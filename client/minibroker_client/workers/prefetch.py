@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from ..lifecycle.steps import TRANSPORT_ERRORS
+from ..transport.steps import TRANSPORT_ERRORS
 from .common import RETRY_INTERVAL
 from .dialects import Dialect
 from .scheduling import Scheduler

@@ -15,11 +15,11 @@ from typing import Any, TypeAlias
 from ..aio.connecting import prepare_connection
 from ..exceptions import LeaseLost
 from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
-from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..settings.entry_points import WORKER
 from ..settings.parameters import Parameters
 from ..settings.records import Errback, RetrySettings
 from ..transport.base import EmbeddedBroker
+from ..transport.steps import TRANSPORT_ERRORS
 from .channel_pool import ChannelPool
 from .common import logger
 from .dialects import dialect_for

@@ -21,9 +21,9 @@ from minibroker_client.exceptions import (
     NotFound,
     PublisherBlocked,
 )
+from minibroker_client.local.model_channel import PersistentChannel
 from minibroker_client.outbox.spool import Spool
 from minibroker_client.outbox.store import MessageStore
-from minibroker_client.transport.model_channel import PersistentChannel
 
 from ...support.proxy import Proxy
 

@@ -24,13 +24,13 @@ from minibroker_client.exceptions import (
     PublisherBlocked,
     RecoverableConnectionError,
 )
-from minibroker_client.lifecycle.steps import resolve
-from minibroker_client.protocol.shell import PendingAnswer
-from minibroker_client.transport.nonblocking import readable
+from minibroker_client.network.nonblocking import readable
+from minibroker_client.network.protocol.shell import PendingAnswer
+from minibroker_client.transport.steps import resolve
 
 from ...support.proxy import Proxy, serve_fixed_reply
 from ...support.waiting import async_wait_until
-from ..transport.test_aborting import StallingProxy
+from ..network.test_aborting import StallingProxy
 from .running import run_async
 
 

@@ -12,8 +12,8 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS, Argument
 from minibroker.wire.amqp.spec import QueueDeclare, TxSelect
 from minibroker_client import exceptions
 from minibroker_client.backends.core.unsupported import check_consumer, check_queue
+from minibroker_client.blocking.event_sources import event_source
 from minibroker_client.remote import Features
-from minibroker_client.transport.event_sources import event_source
 
 from .fake import FEATURES
 

@@ -17,7 +17,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, 
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
-from minibroker_client.lifecycle.publishes import PublishTracker
+from minibroker_client.transport.publishes import PublishTracker
 
 from ...support.client_invariants import check_invariants
 from ...support.proxy import Proxy
@@ -83,7 +83,7 @@ def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     near: BrokerEnd, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.1)
-    monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.1)
+    monkeypatch.setattr("minibroker_client.network.socket_connection.CLOSE_TIMEOUT", 0.1)
     with running(link(target=proxy.url())) as forwarder:
         wait_until(lambda: forwarder.health().state == "running")
         proxy.discarding = True

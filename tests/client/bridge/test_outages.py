@@ -66,7 +66,7 @@ def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     near: BrokerEnd, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.01)
-    monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.01)
+    monkeypatch.setattr("minibroker_client.network.socket_connection.CLOSE_TIMEOUT", 0.01)
     near.raw.call(QueueDeclare("counted", durable=True, arguments=QUORUM))
     near.publish(*NUMBERS[:5], key="counted")
     bridge_link = link(queue="counted", queue_arguments=QUORUM, target=proxy.url(), routing_key="q")

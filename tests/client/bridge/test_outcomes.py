@@ -10,7 +10,7 @@ from minibroker.wire.amqp.spec import QueueBind, QueueDeclare, QueueUnbind
 from minibroker_client.bridge.ends import EndFailed, TargetEnd
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.exceptions import ConnectionForced
-from minibroker_client.lifecycle.publishes import PublishTracker
+from minibroker_client.transport.publishes import PublishTracker
 
 from ...support.waiting import wait_until
 from .test_forwarding import running

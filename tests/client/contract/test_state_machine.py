@@ -39,12 +39,12 @@ from minibroker_client import Connection
 from minibroker_client.exceptions import MessageReturned, NotFound
 from minibroker_client.lifecycle.channel import ChannelState
 from minibroker_client.lifecycle.connection import ConnectionState
-from minibroker_client.lifecycle.steps import TRANSPORT_ERRORS, resolve, run
-from minibroker_client.transport.model_channel import MemoryChannel
+from minibroker_client.local.model_channel import MemoryChannel
+from minibroker_client.transport.steps import TRANSPORT_ERRORS, resolve, run
 
 from ...support.client_invariants import check_invariants
 from ...support.hanging import disable_watchdog
-from ..protocol.pair import PROTOCOLS
+from ..network.protocol.pair import PROTOCOLS
 from .clients import AsyncioClient, BlockingClient
 
 QUEUES = ("q", "other")

@@ -6,9 +6,9 @@ from itertools import count
 
 from minibroker_client.exceptions import ConnectionLost, NotFound, RecoverableConnectionError
 from minibroker_client.lifecycle.channel import ChannelLifecycle
-from minibroker_client.lifecycle.publishes import PublishTracker
-from minibroker_client.lifecycle.steps import run
 from minibroker_client.transport.base import Listener
+from minibroker_client.transport.publishes import PublishTracker
+from minibroker_client.transport.steps import run
 
 from ...support.tracing import run_traced
 

@@ -13,7 +13,7 @@ from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle.channel import ChannelEvent, ChannelState
 from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
-from minibroker_client.lifecycle.steps import run
+from minibroker_client.transport.steps import run
 
 from ...support.client_invariants import check_invariants
 from .fakes import FakeChannel, FakeConnection, FakeFacade, open_channel, run_interrupted

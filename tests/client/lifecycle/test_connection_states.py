@@ -16,7 +16,7 @@ from minibroker_client.lifecycle.connection import (
     ConnectionState,
 )
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
-from minibroker_client.lifecycle.steps import run
+from minibroker_client.transport.steps import run
 
 from ...support.client_invariants import check_invariants
 from .fakes import FakeConnection, open_channel, run_interrupted

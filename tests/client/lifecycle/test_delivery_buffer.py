@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from minibroker_client.lifecycle.consumers import stop_consumer
 from minibroker_client.lifecycle.deliveries import DeliveryBuffer
-from minibroker_client.lifecycle.steps import run
+from minibroker_client.transport.steps import run
 
 from ...support.client_invariants import check_invariants
 from .fakes import FakeConnection

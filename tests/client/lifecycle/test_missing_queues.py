@@ -8,7 +8,7 @@ from minibroker_client.exceptions import NotFound
 from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.missing_queues import suspend_if_node_is_down
 from minibroker_client.lifecycle.policy import BLOCKING
-from minibroker_client.lifecycle.steps import run
+from minibroker_client.transport.steps import run
 
 from .fakes import FakeChannel, FakeConnection, open_channel
 

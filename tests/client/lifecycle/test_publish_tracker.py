@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker_client.exceptions import RecoverableConnectionError
-from minibroker_client.lifecycle.publishes import PublishTracker
 from minibroker_client.transport.base import Returned
+from minibroker_client.transport.publishes import PublishTracker
 
 from ...support.client_invariants import check_invariants
 from ...support.counting import lines

@@ -16,8 +16,8 @@ from minibroker_client.lifecycle.reconnect import (
     intervals,
     reconnect,
 )
-from minibroker_client.lifecycle.steps import run
 from minibroker_client.settings.records import RetrySettings, Settings
+from minibroker_client.transport.steps import run
 
 
 class Network:

@@ -21,8 +21,8 @@ from minibroker.wire.amqp.spec import (
 )
 from minibroker_client.exceptions import ConnectionLost, NotFound
 from minibroker_client.lifecycle.recovery import restore_topology
-from minibroker_client.lifecycle.steps import run
 from minibroker_client.lifecycle.topology import Topology
+from minibroker_client.transport.steps import run
 
 from ...support.counting import calls
 

@@ -7,7 +7,7 @@ import pytest
 from minibroker import Broker
 from minibroker.common import advice
 from minibroker_client.bridge import forwarding
-from minibroker_client.transport.amqp import SocketTransport
+from minibroker_client.network.amqp import SocketTransport
 
 from ...support.proxy import Proxy
 from .runs import Run

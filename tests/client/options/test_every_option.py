@@ -11,6 +11,8 @@ import pytest
 
 from minibroker_client.backends.transport import RemoteTransport
 from minibroker_client.exceptions import UsageWarning
+from minibroker_client.local.memory import LocalTransport
+from minibroker_client.network.amqp import SocketTransport
 from minibroker_client.settings.options import (
     ALL,
     BUILT_IN,
@@ -19,8 +21,6 @@ from minibroker_client.settings.options import (
     OPTIONS,
 )
 from minibroker_client.transport import get_end
-from minibroker_client.transport.amqp import SocketTransport
-from minibroker_client.transport.memory import LocalTransport
 
 from . import common_probes, transport_probes
 from .entry_points import ALWAYS_RELIABLE, BRIDGES, ENTRY_POINTS, UNLIMITED

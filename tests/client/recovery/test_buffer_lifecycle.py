@@ -9,7 +9,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned, RecoverableConnectionError
-from minibroker_client.protocol.amqp_client import AMQPChannel
+from minibroker_client.network.protocol.amqp_client import AMQPChannel
 
 from ...support.proxy import Proxy
 from ...support.waiting import TIMEOUT, wait_until

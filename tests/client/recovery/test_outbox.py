@@ -29,10 +29,10 @@ from minibroker_client.exceptions import (
     OperationalError,
     PreconditionFailed,
 )
+from minibroker_client.local.model_channel import MemoryChannel
 from minibroker_client.outbox.expiry import Clock, with_remaining_ttl
 from minibroker_client.outbox.sender import Sender
 from minibroker_client.outbox.spool import DECLARATIONS, Spool, StoredMessage
-from minibroker_client.transport.model_channel import MemoryChannel
 
 from ...support.counting import calls
 from ...support.forking import FORK_MARKS, run_in_fork

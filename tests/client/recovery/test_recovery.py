@@ -19,7 +19,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 from minibroker_client.mixins import ConsumerMixin
-from minibroker_client.protocol.channel import ProtocolChannel
+from minibroker_client.network.protocol.channel import ProtocolChannel
 
 from ...support.waiting import TIMEOUT
 

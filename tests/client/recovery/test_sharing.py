@@ -16,7 +16,7 @@ import pytest
 from minibroker.testing.waiting.threads import current_frames
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned
-from minibroker_client.lifecycle.publishes import PublishTracker
+from minibroker_client.transport.publishes import PublishTracker
 
 from ...support.waiting import TIMEOUT, wait_until
 

@@ -8,7 +8,7 @@ from importlib.metadata import EntryPoint
 import pytest
 
 from minibroker_client import transport
-from minibroker_client.transport import memory
+from minibroker_client.local import memory
 
 
 def test_a_scheme_names_a_transport() -> None:
@@ -31,7 +31,7 @@ def test_a_package_adds_a_scheme_by_an_entry_point(monkeypatch: pytest.MonkeyPat
 
 def test_a_dotted_name_is_not_a_scheme() -> None:
     with pytest.raises(ValueError, match="cannot be a module name"):
-        transport.get_transport("minibroker_client.transport.memory")
+        transport.get_transport("minibroker_client.local.memory")
 
 
 def test_an_application_can_register_its_own(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,8 +5,8 @@ import threading
 from contextlib import ExitStack, closing
 
 import minibroker_client
+from minibroker.common.loop_thread import LoopThread
 from minibroker_client import Connection, aio
-from minibroker_client.support.loop_thread import LoopThread
 
 from ...support.waiting import TIMEOUT, wait_until
 

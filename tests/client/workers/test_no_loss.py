@@ -8,7 +8,7 @@ from minibroker import PROFILES
 from minibroker.testing import TestBroker
 from minibroker_client import Exchange, JobClient, Queue, RemoteError, Worker
 from minibroker_client.common import Broadcast
-from minibroker_client.transport.memory import brokers
+from minibroker_client.local.memory import brokers
 from minibroker_client.workers import policy
 
 from ...support.waiting import TIMEOUT, wait_until

@@ -19,7 +19,7 @@ from minibroker_client.backends.sqs import messages as sqs
 from minibroker_client.exceptions import DecodeError, MiniBrokerClientError
 from minibroker_client.serialization import typed_json
 
-from ...client.protocol.pair import PROTOCOLS, Pair
+from ...client.network.protocol.pair import PROTOCOLS, Pair
 from ..target import Target
 
 JSON_TOKENS = [

@@ -12,11 +12,11 @@ from typing import Any
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ...exceptions import ConnectionLost, PublisherBlocked, PublisherRefused
-from ...lifecycle.publishes import PublishTracker
-from ...lifecycle.steps import ChannelIO, MaybeAwaitable, resolve
+from ...network.protocol.shell import because_blocked
 from ...outbox.host import SendingChannel
-from ...protocol.shell import because_blocked
 from ...transport.base import Listener, PropertyValues
+from ...transport.publishes import PublishTracker
+from ...transport.steps import ChannelIO, MaybeAwaitable, resolve
 from ..async_channel import CONNECTION_ERRORS
 from ..shells import Shell
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Self, cast
 
-from ...lifecycle.steps import ChannelIO
 from ...outbox.offline import OfflineChannel
 from ...transport.base import Listener
+from ...transport.steps import ChannelIO
 from ..shells import COMPLETED, Shell
 
 

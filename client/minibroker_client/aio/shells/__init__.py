@@ -8,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
-from ...lifecycle.steps import ChannelIO
 from ...transport import get_transport
 from ...transport.base import Address
+from ...transport.steps import ChannelIO
 from .base import COMPLETED, Shell
 from .local import LocalShell
 from .sockets import SocketShell
 
 if TYPE_CHECKING:
     from ...backends.transport import RemoteTransport
-    from ...transport.amqp import SocketTransport
-    from ...transport.memory import LocalTransport
+    from ...local.memory import LocalTransport
+    from ...network.amqp import SocketTransport
 
 __all__ = ["COMPLETED", "Shell", "open_shell"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
 
-from ...lifecycle.steps import ChannelIO, ConnectionIO, MaybeAwaitable
 from ...transport.base import Listener
+from ...transport.steps import ChannelIO, ConnectionIO, MaybeAwaitable
 
 if TYPE_CHECKING:
     from minibroker.jobs.requests import JobRequest

@@ -1,4 +1,4 @@
-"""The asyncio shell for a shared data directory. See `transport.shared_directory`."""
+"""The asyncio shell for a shared data directory. See `network.shared_directory`."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, cast
 
 from ... import exceptions
-from ...protocol import deadlines
-from ...transport.base import Address
-from ...transport.dialling import dial_directory
-from ...transport.shared_directory import (
+from ...network.dialling import dial_directory
+from ...network.shared_directory import (
     CONNECT_ATTEMPTS,
     DirectoryChannel,
     DirectoryProtocol,
     without_heartbeats,
 )
+from ...transport import deadlines
+from ...transport.base import Address
 from .sockets import SocketShell
 
 if TYPE_CHECKING:
-    from ...protocol.channel import ProtocolChannel
+    from ...network.protocol.channel import ProtocolChannel
 
 
 class _AsyncChannel(DirectoryChannel):

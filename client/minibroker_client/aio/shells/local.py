@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from minibroker.model import jobs as model_jobs
     from minibroker.model.contents import JobResult
 
-    from ...transport.model_channel import MemoryChannel, PersistentChannel
-    from ...transport.model_connection import MemoryConnection
+    from ...local.model_channel import MemoryChannel, PersistentChannel
+    from ...local.model_connection import MemoryConnection
 else:  # a server's client does not load the broker's model
     model_jobs = LazyModule("minibroker.model.jobs")
 

@@ -1,4 +1,4 @@
-"""The asyncio shell that runs a `minibroker_client.protocol` connection over a socket.
+"""The asyncio shell that runs a `network.protocol` connection over a socket.
 
 Acks and publishes without confirms are written to the socket immediately. Requests that await a
 reply from the broker are written together at the end of the event-loop iteration.
@@ -19,20 +19,20 @@ from minibroker.common.forks import on_fork, release_in_child
 from minibroker.common.unix_sockets import require_unix_sockets
 
 from ... import exceptions
-from ...lifecycle.steps import MaybeAwaitable
-from ...protocol import deadlines
-from ...protocol.deliveries import SocketDelivery
-from ...protocol.shell import PendingAnswer, because_blocked, stall_error
+from ...network.dialling import masked_url, server_name, tls_context, with_context
+from ...network.nonblocking import readable
+from ...network.password_calls import token_refresh_for
+from ...network.protocol.deliveries import SocketDelivery
+from ...network.protocol.shell import PendingAnswer, because_blocked, stall_error
+from ...transport import deadlines
 from ...transport.base import Address, Listener
-from ...transport.dialling import masked_url, server_name, tls_context, with_context
-from ...transport.nonblocking import readable
-from ...transport.password_calls import token_refresh_for
+from ...transport.steps import MaybeAwaitable
 from .base import Shell
 from .stalls import unless_stalled
 
 if TYPE_CHECKING:
-    from ...protocol.channel import ProtocolChannel
-    from ...protocol.connection import ProtocolConnection
+    from ...network.protocol.channel import ProtocolChannel
+    from ...network.protocol.connection import ProtocolConnection
 
 MAX_MISSED_HEARTBEATS = 2
 """The number of heartbeat intervals without data after which the connection counts as lost."""
@@ -384,7 +384,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
             self.transport.abort()
             await asyncio.wait([self._socket_closed])
 
-    # -- `protocol.shell.Shell`
+    # -- `network.protocol.shell.Shell`
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Answer:
         """Schedule a write of the pending output, and return an awaitable for the reply."""

@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from ...protocol.shell import PROGRESS_CHECKS, stall_error
+from ...network.protocol.shell import PROGRESS_CHECKS, stall_error
 
 if TYPE_CHECKING:
     from .sockets import SocketShell

@@ -20,9 +20,9 @@ from minibroker.wire.amqp import spec
 from ...backends.core.deadlines import NO_RESPONSE
 from ...backends.core.driver import Features, SupportsCountLimit
 from ...exceptions import ConnectionLost, MiniBrokerClientError, RecoverableConnectionError
-from ...lifecycle.publishes import PublishTracker
-from ...lifecycle.steps import MaybeAwaitable
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
+from ...transport.publishes import PublishTracker
+from ...transport.steps import MaybeAwaitable
 from .base import Shell
 from .call_queue import CALL, GET, SEND, CallQueue
 

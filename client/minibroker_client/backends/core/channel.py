@@ -23,10 +23,10 @@ from minibroker.wire.properties import Properties
 
 from ... import exceptions
 from ...exceptions import NotPublished
-from ...support.sqs_arguments import DELAY_HEADER, pop_delay
+from ...local.model_channel import MemoryChannel
+from ...local.model_connection import ModelConnection
+from ...settings.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Arguments, Fetched, Listener, TransportChannel, UnknownCount, name_of
-from ...transport.model_channel import MemoryChannel
-from ...transport.model_connection import ModelConnection
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .driver import HidesQueues

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 from minibroker.common.extras import install_command
 
+from ...network.dialling import tls_files
 from ...transport.base import Address
-from ...transport.dialling import tls_files
 from .driver import Driver, Leased
 
 T = TypeVar("T")

@@ -9,9 +9,9 @@ from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
 
 from ...exceptions import PreconditionFailed
+from ...local.model_channel import to_client_error
+from ...local.model_connection import ModelConnection
 from ...transport.base import Address, Listener
-from ...transport.model_channel import to_client_error
-from ...transport.model_connection import ModelConnection
 from .calls import NoRoom
 from .channel import RemoteChannel
 from .connection import RemoteConnection

@@ -17,8 +17,8 @@ from typing import Any, TypeAlias, TypeVar
 from minibroker.common.advice import warn_user
 from minibroker.common.extras import incompatible_library
 
+from ...network.dialling import masked_url, server_name, tls_context
 from ...transport.base import Address
-from ...transport.dialling import masked_url, server_name, tls_context
 from ..core.driver import DriverError
 from ..core.shared import import_optional
 from .credentials import authorization_hint

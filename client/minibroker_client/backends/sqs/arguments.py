@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
-from ...support.message_groups import DEDUPLICATION_HEADER
-from ...support.sqs_arguments import ATTRIBUTES_HEADER, DELAY_HEADER, checked_attributes
+from ...settings.message_groups import DEDUPLICATION_HEADER
+from ...settings.sqs_arguments import ATTRIBUTES_HEADER, DELAY_HEADER, checked_attributes
 from ..core.driver import Outgoing
 
 

@@ -25,8 +25,8 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
-from ...support.message_groups import GROUP_HEADER
-from ...support.sqs_arguments import ATTRIBUTES_HEADER
+from ...settings.message_groups import GROUP_HEADER
+from ...settings.sqs_arguments import ATTRIBUTES_HEADER
 from ..core.driver import MIB, Leased, Outgoing
 from ..core.fields import (
     FIELD_NAMES,

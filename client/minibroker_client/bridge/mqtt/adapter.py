@@ -21,8 +21,8 @@ from minibroker.wire.mqtt import Publish
 from minibroker.wire.properties import Properties
 
 from ... import exceptions
+from ...network.dialling import masked_url
 from ...transport.base import Address, Capabilities, ConnectionExtras, Listener, answer_to, name_of
-from ...transport.dialling import masked_url
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_matcher, topic_of

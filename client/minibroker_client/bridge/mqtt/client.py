@@ -19,10 +19,10 @@ from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MAX_PACKET_SIZE, Reason
 
 from ... import exceptions
-from ...lifecycle.publishes import PublishTracker
+from ...network.dialling import dial, masked_url
+from ...network.nonblocking import WOULD_BLOCK, NonBlockingSocket
 from ...transport.base import Address
-from ...transport.dialling import dial, masked_url
-from ...transport.nonblocking import WOULD_BLOCK, NonBlockingSocket
+from ...transport.publishes import PublishTracker
 from ..extensions import MessageForbidden
 from .settings import MAX_WINDOW, MQTT5, Settings, incompatibility
 

@@ -18,10 +18,10 @@ from zlib import crc32
 from minibroker.common.advice import did_you_mean
 from minibroker.wire.mqtt import MAX_VARINT, PropertyValues
 
+from ...network.dialling import TLS_OPTIONS
 from ...settings.options import parse_flag
 from ...settings.queries import options_for_urls
 from ...transport.base import Address
-from ...transport.dialling import TLS_OPTIONS
 from ..link import END_OPTION, BridgeLink
 from .conversion import FOREVER, filter_of, topic_of
 

@@ -18,10 +18,10 @@ from queue import SimpleQueue
 from minibroker.common.green import new_queue
 
 from ...exceptions import WorkerCrashed
-from ...support.frozen_children import name_main_script
 from ..common import CHILD_NAME, GRACE
 from ..signals import STOP_SIGNALS
 from .child_main import main
+from .frozen_children import name_main_script
 
 
 class Child:

@@ -15,8 +15,8 @@ from ...aio.async_channel import CONNECTION_ERRORS
 from ...aio.async_message import IncomingMessage
 from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ...protocol.shell import because_blocked
+from ...network.protocol.shell import because_blocked
+from ...transport.steps import TRANSPORT_ERRORS
 from ..common import GRACE
 from ..failures import typical_of_stop
 from ..sessions import Session, Sessions

@@ -24,14 +24,14 @@ from minibroker.common.signals import raised_by_signal_handler
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ...exceptions import PublisherBlocked
-from ...lifecycle.publishes import nack_error
+from ...lifecycle import trace_hooks
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ...protocol.deadlines import REPLY_GRACE, ReplyDeadline
-from ...support import trace_hooks
-from ...support.trace_hooks import Tracer
+from ...lifecycle.trace_hooks import Tracer
 from ...transport import get_transport
 from ...transport.base import Address, Connection, Listener, Returned, TransportChannel
+from ...transport.deadlines import REPLY_GRACE, ReplyDeadline
+from ...transport.publishes import nack_error
+from ...transport.steps import TRANSPORT_ERRORS
 from ..dialects.data_directory import DirectoryDialect
 from ..outgoing import JobMessage, Outgoing
 from ..sessions import Session
@@ -39,8 +39,8 @@ from ..sessions import Session
 if TYPE_CHECKING:
     from minibroker.storage.commit.committer import Committer
 
-    from ...transport.model_connection import MemoryConnection
-    from ...transport.socket_connection import SocketConnection
+    from ...local.model_connection import MemoryConnection
+    from ...network.socket_connection import SocketConnection
 
 ConnectionT = TypeVar("ConnectionT", bound=Connection)
 Publish: TypeAlias = Callable[[str, JobMessage, float], bool]
@@ -250,7 +250,7 @@ def _connect(address: Address) -> DirectSender[Any]:
     if not address.is_shared_directory:
         connection = get_transport(address.transport).connect(address)
         return InProcessSender(cast("MemoryConnection", connection))
-    from ...transport.shared_directory import transport  # noqa: PLC0415 -- like every transport
+    from ...network.shared_directory import transport  # noqa: PLC0415 -- like every transport
 
     # This blocks the event loop, but the broker has just answered.
     return SocketSender(transport.connect(replace(address, connect_timeout=REPLY_GRACE)))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.loop_thread import LoopThread
 from minibroker_client.backends.nats.streams import bucket_name, stream_names
-from minibroker_client.support.loop_thread import LoopThread
 
 if TYPE_CHECKING:
     from collections.abc import Callable

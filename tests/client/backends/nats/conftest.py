@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.common.loop_thread import LoopThread
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.backends.nats import NatsDriver
 from minibroker_client.settings.parameters import Parameters
-from minibroker_client.support.loop_thread import LoopThread
 
 from ....support.servers.backends import NatsServer
 from ....support.servers.shared import shared_server

@@ -5,7 +5,7 @@ import pytest
 from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import job_statements, jobs
 from minibroker_client.exceptions import PreconditionFailed
-from minibroker_client.support.sqs_arguments import DELAY_HEADER
+from minibroker_client.settings.sqs_arguments import DELAY_HEADER
 from minibroker_client.workers.sending import job_control
 
 from ....support.releases import ROOT

@@ -15,7 +15,7 @@ from minibroker_client import exceptions
 from minibroker_client.bridge.mqtt.adapter import MqttChannel
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
-from minibroker_client.lifecycle.publishes import MAX_REASONS
+from minibroker_client.transport.publishes import MAX_REASONS
 
 from ....support.waiting import TIMEOUT
 from .conftest import address

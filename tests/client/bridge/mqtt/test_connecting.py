@@ -19,7 +19,8 @@ from minibroker_client.bridge.link import END_OPTION
 from minibroker_client.bridge.mqtt import transport
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
-from minibroker_client.transport import get_end, get_transport, is_end, known, memory
+from minibroker_client.local import memory
+from minibroker_client.transport import get_end, get_transport, is_end, known
 from minibroker_client.transport.base import Listener
 
 from ....support.waiting import TIMEOUT

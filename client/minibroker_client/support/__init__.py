@@ -1,1 +1,0 @@
-"""Small internal helpers that the blocking client, the asyncio client and the backends share."""

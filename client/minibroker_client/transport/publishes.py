@@ -1,0 +1,384 @@
+"""Publishes in flight, each of which ends as confirmed, nacked, returned or lost.
+
+Every built-in transport channel records its sequence numbers and confirms in a `PublishTracker`.
+The code that publishes on the channel uses the same tracker to match returned messages and to count
+the publishes that were lost. A publish needs an object of its own only if it is mandatory.
+
+The outbox, the bridge and `minibroker replay` each keep their own order of publishes, but all use
+`can_detect_unroutable` before a publish and `outcome_of` after it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from threading import RLock
+from typing import Any, Literal, TypeAlias
+
+from minibroker.wire.amqp.spec import ExchangeDeclare
+from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
+
+from ..exceptions import AccessRefused, MessageNacked, RecoverableConnectionError
+from .base import Capabilities, PropertyValues, Returned
+
+Waiter: TypeAlias = Callable[[bool], None]
+"""A one-shot callback. It receives `True` if the awaited confirms arrived, `False` if they never
+will.
+"""
+Content: TypeAlias = tuple[str, str, bytes]
+"""A message's exchange, routing key and body."""
+Variant: TypeAlias = tuple[str | None, str]
+"""A message's ID and the `repr` of its headers."""
+Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "forbidden", "refused", "unknown"]
+"""The end of a publish. Only a confirmed message may be deleted by its sender.
+
+| Outcome | Meaning | Sending it again |
+| --- | --- | --- |
+| confirmed | the broker is responsible for the message | duplicates it |
+| returned | the message reached no queue | succeeds once there is a route |
+| nacked | the broker cannot store the message now | may succeed at any time |
+| forbidden | the user lacks a permission | succeeds once the permission is granted |
+| refused | the message itself is the problem | fails again |
+| unknown | there is no confirm, or none yet | may duplicate it |
+"""
+
+
+def can_detect_unroutable(
+    capabilities: Capabilities,
+    exchange: str,
+    headers: Mapping[str, Any] | None,
+    may_delay: Callable[[str], bool],
+) -> bool:
+    """Return whether to set `mandatory`, because a return would prove that no queue has a message.
+
+    RabbitMQ's plugin returns each message that it delays, and still delivers it. `may_delay`
+    is called only for a message with a delay, and returns whether the plugin may hold it.
+    """
+    has_plugin_delay = headers and exchange and not capabilities.delay and has_delay(headers)
+    if has_plugin_delay and may_delay(exchange):
+        return False
+    return capabilities.returns
+
+
+def may_delay_by_declarations(exchange: str, declared: Mapping[str, ExchangeDeclare]) -> bool:
+    """Return whether an exchange is not among the declared ones, or may lead to a delayed one."""
+    return exchange not in declared or any(
+        each.type == DELAYED_EXCHANGE for each in list(declared.values())
+    )
+
+
+def outcome_of(answer: bool | Exception | None, is_returned: bool) -> Outcome:
+    """Return the outcome of a publish.
+
+    Args:
+        answer: `True` for an ack, `False` for a nack, `None` for neither, or the error with which
+            the broker or the client rejected the message.
+        is_returned: Whether a `basic.return` was matched to the publish. Returns are matched by
+            content, so one counts only together with its ack.
+    """
+    if answer is True:
+        return "returned" if is_returned else "confirmed"
+    if answer is None:
+        return "unknown"
+    if answer is False:
+        return "nacked"
+    return "forbidden" if isinstance(answer, AccessRefused) else "refused"
+
+
+@dataclass(slots=True, eq=False)
+class MandatoryPublishes:
+    """Identical mandatory publishes whose outcomes callers are waiting for. Usually there is one.
+
+    They share their returns, and each takes one when its confirm arrives. Assigning a return any
+    earlier would fail, because threads need not publish in the order in which they registered.
+    """
+
+    content: Content
+    variant: Variant
+    headers: Mapping[str, Any] | None
+    returns: list[Returned]
+    count: int = 0
+
+
+MAX_REASONS = 100
+"""The number of recent nacks whose reason a channel stores by default."""
+
+
+class PublishTracker:
+    """The publishes of one transport channel.
+
+    The transport serializes its own calls, which record publishes and confirms. Any thread may call
+    the methods for mandatory publishes.
+    """
+
+    __slots__ = (
+        "_mandatory", "_max_reasons", "_may_return_unawaited", "_nacked", "_reasons",
+        "_returns_lock", "_threshold_waiters", "_waiting", "last", "lost", "outstanding",
+        "unawaited_returns",
+    )  # fmt: skip
+
+    def __init__(self, max_reasons: int = MAX_REASONS) -> None:
+        self.outstanding: dict[int, None] = {}
+        """The unconfirmed sequence numbers, in ascending order."""
+        self._nacked: set[int] = set()
+        self._reasons: OrderedDict[int, tuple[str | AccessRefused, bool]] = OrderedDict()
+        self._max_reasons = max_reasons
+        self._waiting: dict[int, Waiter] = {}
+        self._threshold_waiters: list[tuple[int, Waiter]] = []
+        self.last = 0
+        """The sequence number of the latest publish."""
+        self.lost = 0
+        """The number of publishes lost with earlier transport channels, and not yet reported."""
+        self.unawaited_returns: deque[Returned] = deque()
+        """Returned messages that no caller was waiting for, and that are not yet reported."""
+        self._mandatory: dict[Content, dict[Variant, MandatoryPublishes]] = {}
+        self._may_return_unawaited = False
+        """Whether the channel has had a mandatory publish that is not in `_mandatory`."""
+        self._returns_lock = RLock()
+        """Protects `_mandatory`. It is never held during a wait or a callback."""
+
+    def record_reason(self, number: int, reason: str | AccessRefused, is_permanent: bool) -> None:
+        """Record why a publish is nacked. Only backends and MQTT give a reason."""
+        self._reasons[number] = reason, is_permanent
+        if len(self._reasons) > self._max_reasons:
+            self._reasons.popitem(last=False)
+
+    def take_permanent_reason(self, number: int) -> str | AccessRefused | None:
+        """Remove and return the reason for a nack, if the message is forbidden or refused."""
+        reason, is_permanent = self._reasons.get(number, ("", False))
+        if not is_permanent:
+            return None
+        self._reasons.pop(number, None)
+        return reason
+
+    def reason_for(self, number: int) -> str:
+        """Return the reason for a nack, or an empty string."""
+        reason, _ = self._reasons.get(number, ("", False))
+        return str(reason)
+
+    def take_over(self, previous: PublishTracker, lost: int) -> None:
+        """Inherit the unreported outcomes of a replaced channel, which lost `lost` publishes."""
+        self.lost = previous.lost + lost
+        self.unawaited_returns = previous.unawaited_returns
+        self._may_return_unawaited = previous._may_return_unawaited or bool(previous._mandatory)
+
+    # -- Confirms
+
+    def __len__(self) -> int:
+        """Return the number of unconfirmed publishes."""
+        return len(self.outstanding)
+
+    def published(self, number: int) -> None:
+        """Record a publish. Sequence numbers must increase."""
+        self.outstanding[number] = None
+        self.last = number
+
+    def record_confirm(self, number: int, multiple: bool, ok: bool) -> None:
+        """Record the broker's ack (`ok`) or nack for a publish, and notify the waiters.
+
+        With `multiple`, it covers all publishes up to `number`, or every publish if `number` is 0.
+        """
+        outstanding = self.outstanding
+        if multiple:
+            numbers = self._numbers_up_to(number)
+        else:
+            numbers = [number] if number in outstanding else []
+        if not ok:  # first, as another thread may take the result once it is not outstanding
+            self._nacked.update(numbers)
+        for each in numbers:
+            del outstanding[each]
+        if self._waiting:
+            for each in numbers:
+                callback = self._waiting.pop(each, None)
+                if callback is not None:
+                    callback(True)
+        if self._threshold_waiters:
+            waiters, self._threshold_waiters = self._threshold_waiters, []
+            for limit, callback in waiters:
+                self.when_at_most(limit, callback)
+
+    def _numbers_up_to(self, number: int) -> list[int]:
+        outstanding = self.outstanding
+        if number == 0 or number >= self.last:
+            return list(outstanding)
+        numbers = []
+        for each in outstanding:  # in ascending order
+            if each > number:
+                break
+            numbers.append(each)
+        return numbers
+
+    def when_confirmed(self, number: int, callback: Waiter) -> None:
+        """Call `callback` once when a publish is confirmed, or now if it already is.
+
+        Each publish can have only one callback.
+        """
+        if number in self.outstanding:
+            self._waiting[number] = callback
+        else:
+            callback(True)
+
+    def when_at_most(self, limit: int, callback: Waiter) -> None:
+        """Call `callback` once when at most `limit` publishes are unconfirmed, possibly now."""
+        if len(self.outstanding) > limit:
+            self._threshold_waiters.append((limit, callback))
+        else:
+            callback(True)
+
+    def abandon(self) -> None:
+        """Notify all waiters that no more confirms will arrive."""
+        callbacks = [
+            *self._waiting.values(),
+            *(callback for _, callback in self._threshold_waiters),
+        ]
+        self._waiting.clear()
+        self._threshold_waiters.clear()
+        for callback in callbacks:
+            callback(False)
+
+    def remove_waiter(self, callback: Waiter) -> None:
+        """Unregister a callback."""
+        self._waiting = {key: each for key, each in self._waiting.items() if each is not callback}
+        self._threshold_waiters = [
+            (limit, each) for limit, each in self._threshold_waiters if each is not callback
+        ]
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any callback is registered."""
+        return bool(self._waiting or self._threshold_waiters)
+
+    def is_pending(self, number: int) -> bool:
+        """Return whether a publish is still unconfirmed."""
+        return number in self.outstanding
+
+    def take(self, number: int) -> bool:
+        """Return `True` if a confirmed publish was acked. A nack is returned only once."""
+        nacked = number in self._nacked
+        self._nacked.discard(number)
+        return not nacked
+
+    def answer(self, number: int) -> bool | None:
+        """Return `None` for an unconfirmed publish, and otherwise the result of `take`."""
+        return None if number in self.outstanding else self.take(number)
+
+    def take_nacked(self) -> list[int]:
+        """Return and clear the nacked sequence numbers, in ascending order."""
+        nacked, self._nacked = sorted(self._nacked), set()
+        return nacked
+
+    # -- Returns. A `basic.return` has no sequence number, so it is matched by content. It always
+    # arrives before the confirm of its publish.
+
+    def expect_return(
+        self, exchange: str, routing_key: str, body: bytes, properties: PropertyValues
+    ) -> MandatoryPublishes:
+        """Start tracking a mandatory publish. Call this before publishing, and `finish` after."""
+        content, variant = (exchange, routing_key, bytes(body)), _variant(properties)
+        with self._returns_lock:
+            variants = self._mandatory.setdefault(content, {})
+            expected = variants.get(variant)
+            if expected is None:
+                expected = MandatoryPublishes(content, variant, properties.headers or None, [])
+                variants[variant] = expected
+            expected.count += 1
+        return expected
+
+    def expect_unawaited_return(self) -> None:
+        """Record that a mandatory message is published without `expect_return`."""
+        self._may_return_unawaited = True
+
+    def record_return(self, returned: Returned) -> bool:
+        """Assign a returned message to its publish. Returns `False` if none is being tracked."""
+        message = returned.message
+        content = message.exchange, message.routing_key, bytes(message.body)
+        with self._returns_lock:
+            variants = self._mandatory.get(content) or self._only_candidates()
+            expected = _best_match(variants, message.properties)
+            if expected is not None:
+                expected.returns.append(returned)
+        return expected is not None
+
+    def _only_candidates(self) -> dict[Variant, MandatoryPublishes]:
+        """Return the only publishes that can have been returned, if a transport altered them."""
+        if self._may_return_unawaited or len(self._mandatory) != 1:
+            return {}
+        return next(iter(self._mandatory.values()))
+
+    def finish(self, expected: MandatoryPublishes, confirmed: bool = True) -> Returned | None:
+        """Stop tracking a mandatory publish, and return its returned message, if any.
+
+        Pass `confirmed=False` if the caller stopped waiting early, so a return may still follow.
+        """
+        with self._returns_lock:
+            expected.count -= 1
+            if not expected.count:
+                variants = self._mandatory[expected.content]
+                del variants[expected.variant]
+                if not variants:
+                    del self._mandatory[expected.content]
+            if len(expected.returns) > (0 if confirmed else expected.count):
+                return expected.returns.pop()
+            self._may_return_unawaited |= not confirmed
+        return None
+
+    # -- Reporting to the application
+
+    def take_unawaited_return(self) -> Returned | None:
+        """Remove and return the oldest of `unawaited_returns`, if there is one."""
+        try:
+            return self.unawaited_returns.popleft()
+        except IndexError:
+            return None
+
+    def raise_if_lost(self) -> None:
+        """Raise `RecoverableConnectionError` once if earlier transport channels lost publishes."""
+        lost, self.lost = self.lost, 0
+        if lost:
+            raise RecoverableConnectionError(
+                f"{lost} messages were not confirmed when an error closed the channel"
+            )
+
+    def forget_lost(self) -> None:
+        """Drop the count of lost publishes, because their publishers have received an error."""
+        self.lost = 0
+
+
+def _variant(properties: PropertyValues) -> Variant:
+    return properties.message_id, repr(properties.headers) if properties.headers else ""
+
+
+def _best_match(
+    variants: dict[Variant, MandatoryPublishes], properties: PropertyValues
+) -> MandatoryPublishes | None:
+    """Choose among publishes with equal content: by message ID, then by headers, then by age.
+
+    Headers can decide the route, but the broker may alter them, so they need not match.
+    """
+    exact = variants.get(_variant(properties))
+    if exact is not None and len(exact.returns) < exact.count:
+        return exact
+    same_id = oldest = None
+    for each in variants.values():
+        if len(each.returns) == each.count:
+            continue
+        if each.variant[0] == properties.message_id:
+            if each.headers == (properties.headers or None):
+                return each
+            same_id = same_id or each
+        oldest = oldest or each
+    return same_id or oldest
+
+
+def with_reason(text: str, reason: str) -> str:
+    """Append the reason for a nack to its description, if there is one."""
+    return f"{text}: {reason}" if reason else text
+
+
+def nack_error(exchange: str, routing_key: str, number: int, reason: str = "") -> MessageNacked:
+    """Build the error for one nacked publish."""
+    text = (
+        f"the broker rejected the message to exchange {exchange!r} with routing key {routing_key!r}"
+    )
+    return MessageNacked(with_reason(text, reason), number)
