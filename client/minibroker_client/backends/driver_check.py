@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from inspect import getattr_static
 
-from .core import driver as interface
+from ..remote import driver as interface
 from .core.missing_queues import SupportsProvisioning
 from .core.scan import SupportsSizeRange
 from .core.transport_connection import SupportsJobRequests

@@ -15,10 +15,10 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain
 
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.core.scan import Scan
 from minibroker_client.backends.core.stored_queue import RemoteEntry
 from minibroker_client.backends.kombu.foreign_queues import BROADCAST
+from minibroker_client.remote.driver import Outgoing
 
 from ...core.contents import targets
 from ...core.contents.move import MAX_REASONS

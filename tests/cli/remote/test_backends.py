@@ -15,10 +15,10 @@ import pytest
 from minibroker.management import serve
 from minibroker_client import Connection, Exchange, Producer, Queue, Worker
 from minibroker_client.backends.core import scan
-from minibroker_client.backends.core.driver import DriverError, Put, Refused
 from minibroker_client.backends.postgresql import PostgresDriver
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.sqs import SQSDriver
+from minibroker_client.remote.driver import DriverError, Put, Refused
 
 from ...client.backends.namespaces import KINDS, address_of, url_of
 from ...support.installed import require_module

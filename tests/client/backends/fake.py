@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker.wire.amqp.spec import ConfirmSelect
 from minibroker_client.backends.core import connection as remote_connection
-from minibroker_client.backends.core.driver import Put, Refused
 from minibroker_client.remote import (
     DriverError,
     Features,
@@ -18,6 +17,7 @@ from minibroker_client.remote import (
     QueueInfo,
     RemoteTransport,
 )
+from minibroker_client.remote.driver import Put, Refused
 from minibroker_client.transport.base import Address, Listener
 
 from ..transport.clients import TransportClient

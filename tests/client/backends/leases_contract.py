@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from minibroker_client.backends.core.driver import Leased
+from minibroker_client.remote.driver import Leased
 
 from .drivers import bodies, put
 

@@ -11,9 +11,9 @@ from contextlib import ExitStack
 import pytest
 
 from minibroker_client import Exchange, Queue
-from minibroker_client.backends.core.driver import Refused
 from minibroker_client.backends.core.expiry import sweep
 from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
+from minibroker_client.remote.driver import Refused
 
 from .conformance import (
     RECOVER,

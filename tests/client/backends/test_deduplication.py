@@ -9,7 +9,7 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 from minibroker_client.backends.core import deduplication
 from minibroker_client.backends.core.deduplication import deduplication_id, record_leased_ids
-from minibroker_client.backends.core.driver import Leased
+from minibroker_client.remote.driver import Leased
 
 
 def message(**values: Any) -> Message:

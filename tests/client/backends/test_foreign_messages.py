@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.fields import foreign, parse_time
+from minibroker_client.remote.fields import foreign, parse_time
 
 from ...support.servers.shared import shared_server
 from .namespaces import KINDS, address_of, url_of

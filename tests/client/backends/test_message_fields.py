@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import FIELDS, PLAIN, Properties
-from minibroker_client.backends.core.fields import (
+from minibroker_client.remote.fields import (
     foreign,
     message_from_fields,
     message_to_fields,

@@ -9,8 +9,8 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import exceptions
 from minibroker_client.backends.core import topology
-from minibroker_client.backends.core.driver import RegistryUnavailable
 from minibroker_client.backends.core.lifetime.registration import QUEUES_PER_RECORD
+from minibroker_client.remote.driver import RegistryUnavailable
 
 from .fake import FEATURES, FakeDriver
 

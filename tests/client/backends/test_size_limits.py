@@ -3,8 +3,8 @@
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import TooLarge
 from minibroker_client.exceptions import MessageNacked, PreconditionFailed
+from minibroker_client.remote.driver import TooLarge
 
 from ...support.servers.shared import shared_server
 from .drivers import declare, outgoing

@@ -10,10 +10,10 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import Connection, Worker, aio, exceptions
 from minibroker_client.backends import redis
-from minibroker_client.backends.core.driver import QueueForbidden, QueueMissing
 from minibroker_client.backends.core.expiry import MAX_SWEEP_INTERVAL, sweep
 from minibroker_client.backends.core.missing_queues import MissingQueues
 from minibroker_client.remote import RemoteTransport
+from minibroker_client.remote.driver import QueueForbidden, QueueMissing
 
 from .fake import FEATURES, FakeBackend, FakeDriver
 

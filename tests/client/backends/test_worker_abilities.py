@@ -9,9 +9,9 @@ import pytest
 from minibroker.jobs.requests import JobRequest
 from minibroker_client import aio
 from minibroker_client.backends import redis
-from minibroker_client.backends.core.driver import BackendFull
 from minibroker_client.exceptions import NotSupported, PreconditionFailed
 from minibroker_client.remote import RemoteTransport
+from minibroker_client.remote.driver import BackendFull
 from minibroker_client.workers.channel_pool import ChannelPool
 from minibroker_client.workers.common import NoRoomForQueue
 from minibroker_client.workers.dialects import dialect_for

@@ -10,8 +10,8 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import Worker
-from minibroker_client.backends.core.driver import QueueForbidden, QueueMissing
 from minibroker_client.backends.core.expiry import sweep
+from minibroker_client.remote.driver import QueueForbidden, QueueMissing
 
 from ...support.waiting import wait_until
 from .conformance import Backend, declared, queue_names

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
-from minibroker_client.backends.core.driver import CountingTopologyStore
+from minibroker_client.remote.driver import CountingTopologyStore
 
 __all__ = ["TopologyContract"]
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from minibroker.wire.amqp import spec
 
 from ...backends.core.deadlines import NO_RESPONSE
-from ...backends.core.driver import Features, SupportsCountLimit
 from ...exceptions import ConnectionLost, MiniBrokerClientError, RecoverableConnectionError
+from ...remote.driver import Features, SupportsCountLimit
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
 from ...transport.publishes import PublishTracker
 from ...transport.steps import MaybeAwaitable

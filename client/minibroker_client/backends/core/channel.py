@@ -25,11 +25,11 @@ from ... import exceptions
 from ...exceptions import NotPublished
 from ...local.model_channel import MemoryChannel
 from ...local.model_connection import ModelConnection
+from ...remote.driver import HidesQueues
 from ...settings.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Arguments, Fetched, Listener, TransportChannel, UnknownCount, name_of
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
-from .driver import HidesQueues
 from .fetch_scheduler import MIN_POLL_INTERVAL
 from .queue import RemoteQueue
 from .stored_queue import RemoteEntry

@@ -30,9 +30,9 @@ from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.settlement import Settlement
 
+from ...remote.driver import Driver, DriverError, SupportsAbandon
 from .calls import DriverCalls, Phase
 from .coexistence import Coexistence
-from .driver import Driver, DriverError, SupportsAbandon
 from .expiry import sweep
 from .fetch_scheduler import MIN_POLL_INTERVAL, FetchScheduler
 from .lease_table import LeaseTable

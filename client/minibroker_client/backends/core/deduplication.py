@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from minibroker.model.message import Message
 
-from .driver import Leased
+from ...remote.driver import Leased
 
 MAX_CACHED_IDS = 100_000
 """Maximum number of cached message IDs. The least recently leased IDs are evicted first."""

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 
 from minibroker.errors import AccessRefused, NotFound
 
-from .driver import SupportsExpiry
+from ...remote.driver import SupportsExpiry
 from .queue import RemoteQueue
 from .topology import DRAINING, marker_key
 from .topology_cache import TOPOLOGY_REFRESH_INTERVAL

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from operator import attrgetter
 
+from ...remote.driver import Driver, DriverError, Interruptible, Leased, LeasesFromFirstQueue
 from .calls import Phase
-from .driver import Driver, DriverError, Interruptible, Leased, LeasesFromFirstQueue
 from .fetch_plan import (
     BRIEF_WAIT,
     MAX_POLL_INTERVAL,

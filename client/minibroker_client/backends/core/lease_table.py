@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 from minibroker.model.queues import Entry
 from minibroker.model.queues.listeners import QueueListener
 
-from .calls import DriverCalls, Phase
-from .driver import (
+from ...remote.driver import (
     DriverError,
     Leased,
 )
+from .calls import DriverCalls, Phase
 from .priority_levels import lease_by_levels
 from .renewer import LeaseRenewer
 from .stored_queue import RemoteEntry, StoredQueue

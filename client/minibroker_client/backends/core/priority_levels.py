@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from .driver import Driver, Features, Leased
+from ...remote.driver import Driver, Features, Leased
 from .stored_queue import StoredQueue
 
 MAX_PRIORITY = 9

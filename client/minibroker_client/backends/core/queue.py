@@ -15,9 +15,9 @@ from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
 
+from ...remote.driver import MAX_PREFETCH_BYTES, JobOutput, SupportsEmptyCheck, SupportsForget
 from ...transport.base import UnknownCount
 from .dead_letters import PendingDeadLetter, with_cc_keys
-from .driver import MAX_PREFETCH_BYTES, JobOutput, SupportsEmptyCheck, SupportsForget
 from .priority_levels import level_names
 from .stored_queue import RemoteEntry, StoredQueue
 from .write_batch import WriteBatch

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol, Self, runtime_checkable
 
+from ...remote.driver import MAX_PREFETCH_BYTES, MIB, Outgoing, PolledTopologyStore
 from .connection import RemoteConnection
-from .driver import MAX_PREFETCH_BYTES, MIB, Outgoing, PolledTopologyStore
 from .queue import RemoteQueue
 from .stored_queue import RemoteEntry, backend_queue_names
 

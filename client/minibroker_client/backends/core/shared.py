@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from minibroker.common.extras import install_command
 
 from ...network.dialling import tls_files
+from ...remote.driver import Driver, Leased
 from ...transport.base import Address
-from .driver import Driver, Leased
 
 T = TypeVar("T")
 K = TypeVar("K")

@@ -8,7 +8,7 @@ from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.model.vhost import VHost
 from minibroker.wire.typed_values import Long
 
-from .driver import Leased, Outgoing
+from ...remote.driver import Leased, Outgoing
 
 
 class StoredQueue(BaseQueue):

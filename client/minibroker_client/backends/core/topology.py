@@ -20,8 +20,8 @@ from typing import Any, ClassVar, NamedTuple
 from minibroker.model.arguments import QueueDeclaration
 from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 
+from ...remote.fields import PARSE_ERRORS
 from ...serialization import typed_json
-from .fields import PARSE_ERRORS
 
 MARKER_SOURCE = "amq.minibroker"
 CONSUMED = "consumed"

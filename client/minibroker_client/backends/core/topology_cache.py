@@ -8,8 +8,8 @@ from typing import Any
 
 from minibroker.model.message import Message
 
+from ...remote.driver import CountingTopologyStore, PolledTopologyStore, TopologyStore
 from .calls import DriverCalls
-from .driver import CountingTopologyStore, PolledTopologyStore, TopologyStore
 from .topology import LocalTopology
 
 TOPOLOGY_REFRESH_INTERVAL = 1.0

@@ -9,7 +9,7 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS, BackendSupport
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
-from .driver import Features
+from ...remote.driver import Features
 from .priority_levels import MAX_PRIORITY, level_names
 
 

@@ -31,8 +31,8 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 from minibroker.wire.properties import X_DELAY, parse_delay
 
+from ...remote.driver import QueueInfo
 from .coexistence import Coexistence
-from .driver import QueueInfo
 from .priority_levels import level_names
 from .queue import QueueUsage, RemoteQueue
 from .topology import (

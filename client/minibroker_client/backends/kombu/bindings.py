@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from ...remote.driver import CountingTopologyStore
 from ...serialization import typed_json
-from ..core.driver import CountingTopologyStore
 from ..core.topology import BindingEntry, parse_key
 
 PREDECLARED_EXCHANGES = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}

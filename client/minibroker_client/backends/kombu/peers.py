@@ -7,7 +7,7 @@ from typing import Protocol, runtime_checkable
 
 from minibroker.model.message import Message
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from .bindings import KombuBinding
 
 PEERS_UNAVAILABLE = "messages to or from Kombu programs may be lost: {}"

@@ -16,7 +16,7 @@ from fnmatch import fnmatchcase
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 
-from ..core.driver import DriverError, Outgoing, Put
+from ...remote.driver import DriverError, Outgoing, Put
 from ..core.queue import RemoteQueue, consumed_queues
 from ..core.vhost import RemoteVHost
 from .bindings import KombuBinding, KombuTopology

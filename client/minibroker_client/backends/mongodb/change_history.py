@@ -17,7 +17,7 @@ from __future__ import annotations
 import secrets
 from typing import Any
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from .database import Database, is_denied
 
 VERSION = "version"

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import quote
 
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from ..core.shared import import_optional, tls_options
 
 SOCKET_TIMEOUT_MS = 12_000

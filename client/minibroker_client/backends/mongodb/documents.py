@@ -21,8 +21,8 @@ from typing import Any
 
 from minibroker.common.unix_time import utc_datetime
 
-from ..core.driver import Leased, Outgoing, QueueInfo
-from ..core.fields import PLAUSIBLE_TIMES, message_from_fields, message_to_fields
+from ...remote.driver import Leased, Outgoing, QueueInfo
+from ...remote.fields import PLAUSIBLE_TIMES, message_from_fields, message_to_fields
 from ..core.shared import import_optional
 from ..kombu.envelope import decode_envelope, encode_envelope, parse_envelope_or_raw
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from minibroker.model.message import Message
 
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from ..kombu.bindings import KombuBinding
 from ..kombu.envelope import uses_kombu_envelope
 from ..kombu.peers import KombuPeers, PeersUnavailable

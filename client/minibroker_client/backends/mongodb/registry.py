@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..core.driver import ClientRegistry, DriverError, RegistryUnavailable
+from ...remote.driver import ClientRegistry, DriverError, RegistryUnavailable
 from .database import Database, is_denied
 
 

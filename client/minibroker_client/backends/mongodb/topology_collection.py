@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from .change_history import VERSION, ChangeHistory
 from .database import Database
 

@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from ..core.driver import BackendFull, DriverError
+from ...remote.driver import BackendFull, DriverError
 from ..core.shared import import_optional
 from .connection import (
     CONFIG_CONFLICT_ERRORS,

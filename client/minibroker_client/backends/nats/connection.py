@@ -18,8 +18,8 @@ from minibroker.common.advice import warn_user
 from minibroker.common.extras import incompatible_library
 
 from ...network.dialling import masked_url, server_name, tls_context
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from ..core.shared import import_optional
 from .credentials import authorization_hint
 from .error_texts import denied_subject, is_login_rejected

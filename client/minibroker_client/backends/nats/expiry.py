@@ -14,7 +14,7 @@ import base64
 import hashlib
 from typing import Any, NamedTuple
 
-from ..core.driver import BackendFull, Leased
+from ...remote.driver import BackendFull, Leased
 from .bucket import Bucket, TemporaryKeyError
 from .connection import NatsConnection, PermissionDenied
 from .fetcher import Fetcher

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ..core.driver import Leased, Outgoing
-from ..core.fields import foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ...remote.driver import Leased, Outgoing
+from ...remote.fields import foreign, message_from_fields, outgoing_to_fields, parse_uint
 
 PLAIN_HEADER_VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"

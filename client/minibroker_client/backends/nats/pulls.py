@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from ..core.driver import MAX_PREFETCH_BYTES, Leased
+from ...remote.driver import MAX_PREFETCH_BYTES, Leased
 from .connection import REQUEST_TIMEOUT, APIError, NatsConnection
 from .error_texts import CONSUMER_UNAVAILABLE, ENDED_NORMALLY, MESSAGE_TOO_LARGE, pull_status
 from .limits import PullLimits

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from ..core.driver import BackendFull, RegistryUnavailable
+from ...remote.driver import BackendFull, RegistryUnavailable
 from .bucket import Bucket, TemporaryKeyError
 
 KEY_PREFIX = "client."

@@ -20,8 +20,8 @@ from urllib.parse import quote
 
 from minibroker.common.unix_time import utc_datetime
 
+from ...remote.driver import MIB, Outgoing, Refused, TooLarge
 from ..core.deduplication import deduplication_id
-from ..core.driver import MIB, Outgoing, Refused, TooLarge
 from ..core.shared import wall_clock
 from .connection import (
     NO_RESPONDERS,

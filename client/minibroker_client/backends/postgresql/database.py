@@ -19,8 +19,8 @@ from typing import Any
 
 from minibroker.common.forks import on_fork, release_in_child
 
+from ...remote.driver import MIB, DriverError
 from ...transport.base import Address
-from ..core.driver import MIB, DriverError
 from ..core.shared import import_optional
 from .parameters import libpq_parameters
 

@@ -20,9 +20,9 @@ from minibroker.model.contents import JobResult, Peek, PeekedMessage
 from minibroker.model.jobs import check_access
 from minibroker.model.message import Message
 
+from ...remote.fields import message_from_fields
 from ...serialization import typed_json
 from ..core.connection import RemoteConnection
-from ..core.fields import message_from_fields
 from ..core.queue import RemoteQueue
 from . import job_statements
 from .database import Parameter, Row, array, escape

@@ -15,8 +15,8 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from ...remote.driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
 from ...transport.base import Address
-from ..core.driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
 from ..core.shared import lease_option
 from ..core.topology import entity_key
 from ..transport import RemoteTransport

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..core.driver import ClientRegistry, RegistryUnavailable
+from ...remote.driver import ClientRegistry, RegistryUnavailable
 from .database import Database, Parameter, Row, StatementError
 from .schema import Schema
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import re
 
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from .database import Database, StatementError
 
 DEFAULT_NAME = "minibroker"

@@ -10,8 +10,8 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 
-from ..core.driver import MAX_PREFETCH_BYTES, Leased, Outgoing
-from ..core.fields import PARSE_ERRORS, message_from_fields, message_to_fields
+from ...remote.driver import MAX_PREFETCH_BYTES, Leased, Outgoing
+from ...remote.fields import PARSE_ERRORS, message_from_fields, message_to_fields
 from .database import DURABLE_COMMIT, Row, escape
 from .topology_table import STATE, VERSION
 

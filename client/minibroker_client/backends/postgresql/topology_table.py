@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from .database import DURABLE_COMMIT, Database, Parameter, Row, array, escape, unescape
 from .readiness import MAX_POLL_INTERVAL
 from .schema import Schema

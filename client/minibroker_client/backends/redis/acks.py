@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from ..core.driver import Leased
+from ...remote.driver import Leased
 from .commands import pack
 from .errors import moved_to
 from .pool import SocketPool, readability_check

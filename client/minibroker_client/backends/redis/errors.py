@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from ..core.shared import import_optional
 
 OUT_OF_MEMORY_REASON = "Redis is full (maxmemory): it rejects new messages until memory is freed"

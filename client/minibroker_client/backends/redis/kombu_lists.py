@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
-from ..core.driver import Leased, Outgoing
-from ..core.fields import foreign, guess_content_type
+from ...remote.driver import Leased, Outgoing
+from ...remote.fields import foreign, guess_content_type
 from ..kombu.envelope import decode_envelope, encode_envelope, uses_kombu_envelope
 from .layouts import Layout
 from .scripts import build_scripts

@@ -16,8 +16,8 @@ import msgpack
 
 from minibroker.model.message import Message
 
-from ..core.driver import Leased, Outgoing, QueueInfo
-from ..core.fields import foreign, message_from_fields, outgoing_to_fields, parse_time
+from ...remote.driver import Leased, Outgoing, QueueInfo
+from ...remote.fields import foreign, message_from_fields, outgoing_to_fields, parse_time
 from .scripts import SORTED_FUNCTIONS, SORTED_STEPS, STREAM_FUNCTIONS, STREAM_STEPS, build_scripts
 
 

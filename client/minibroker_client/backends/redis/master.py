@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from ..core.shared import tls_options
 from .clients import (
     PORT,

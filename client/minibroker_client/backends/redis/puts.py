@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import length_hint
 from typing import Any
 
-from ..core.driver import MIB, JobOutput, Outgoing, Refused, TooLarge
+from ...remote.driver import MIB, JobOutput, Outgoing, Refused, TooLarge
 from .commands import Command, map_items
 from .errors import OUT_OF_MEMORY_REASON, is_full, is_unusable_key, moved_to
 from .layouts import Layout

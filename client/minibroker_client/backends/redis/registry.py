@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..core.driver import DriverError, RegistryUnavailable
+from ...remote.driver import DriverError, RegistryUnavailable
 from .errors import is_denied
 from .scripts import NOW
 

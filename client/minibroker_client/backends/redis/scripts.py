@@ -17,7 +17,7 @@ from typing import cast
 
 import msgpack
 
-from ..core.driver import Leased
+from ...remote.driver import Leased
 
 EVEN_IF_FULL = "redis.pcall('XDEL', KEYS[1], '0-0') "
 """A removal that never finds anything. Redis counts it as a write, whatever the key's type."""

@@ -28,7 +28,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from .commands import Command, map_items
 from .errors import moved_to
 from .master import Master

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from ..core.driver import DriverError, QueueForbidden
+from ...remote.driver import DriverError, QueueForbidden
 from ..core.fetch_plan import BRIEF_WAIT
 from ..core.missing_queues import MissingQueues
 from .links import QueueGone, readable

@@ -28,9 +28,8 @@ from typing import Any
 
 from minibroker.common.unix_time import EPOCH
 
-from ...serialization import typed_json
-from ..core.driver import Leased, Outgoing
-from ..core.fields import (
+from ...remote.driver import Leased, Outgoing
+from ...remote.fields import (
     PARSE_ERRORS,
     foreign,
     message_from_fields,
@@ -38,6 +37,7 @@ from ..core.fields import (
     parse_uint,
     readable_properties,
 )
+from ...serialization import typed_json
 from ..kombu.envelope import decode_envelope, encode_envelope
 
 PROPERTY_PREFIX = "x-minibroker-"

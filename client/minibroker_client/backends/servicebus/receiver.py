@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from ..core.shared import in_batches
 from . import links
 from .links import SERVER_BUSY, Azure, Link, is_detached, readable

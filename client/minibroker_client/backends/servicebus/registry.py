@@ -17,8 +17,8 @@ from contextlib import contextmanager, suppress
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from ..core.driver import DriverError, RegistryUnavailable
-from ..core.fields import PARSE_ERRORS
+from ...remote.driver import DriverError, RegistryUnavailable
+from ...remote.fields import PARSE_ERRORS
 from .links import QueueGone
 from .namespace import Namespace
 from .partitions import PARTITION_KEY, in_order, partition_of, peek_log, record_message

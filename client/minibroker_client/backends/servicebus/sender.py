@@ -8,7 +8,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-from ..core.driver import DriverError, Refused, TooLarge
+from ...remote.driver import DriverError, Refused, TooLarge
 from . import links
 from .links import Link
 

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
+from ...remote.driver import Outgoing
 from ...settings.message_groups import DEDUPLICATION_HEADER
 from ...settings.sqs_arguments import ATTRIBUTES_HEADER, DELAY_HEADER, checked_attributes
-from ..core.driver import Outgoing
 
 
 class SendArguments(NamedTuple):

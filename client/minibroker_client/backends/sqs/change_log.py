@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ..core.fields import PARSE_ERRORS
+from ...remote.fields import PARSE_ERRORS
 from .messages import MAX_BATCH_SIZE, RETENTION, queue_name
 from .requests import Forbidden, QueueGone, Rejected, Requests
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from minibroker.common.advice import warn_user
 
+from ...remote.driver import DriverError
 from ...transport.base import Address
-from ..core.driver import DriverError
 from ..core.shared import import_optional, tls_options
 from .kombu_queues import client_settings
 from .messages import queue_name

@@ -15,7 +15,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ..core.driver import Expired, Leased
+from ...remote.driver import Expired, Leased
 from .messages import FIFO, MAX_BATCH_SIZE
 from .receiver import Receiver
 

@@ -25,10 +25,8 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
-from ...settings.message_groups import GROUP_HEADER
-from ...settings.sqs_arguments import ATTRIBUTES_HEADER
-from ..core.driver import MIB, Leased, Outgoing
-from ..core.fields import (
+from ...remote.driver import MIB, Leased, Outgoing
+from ...remote.fields import (
     FIELD_NAMES,
     PARSE_ERRORS,
     foreign,
@@ -38,6 +36,8 @@ from ..core.fields import (
     parse_time,
     parse_uint,
 )
+from ...settings.message_groups import GROUP_HEADER
+from ...settings.sqs_arguments import ATTRIBUTES_HEADER
 from ..kombu.envelope import decode_envelope, encode_envelope, uses_kombu_envelope
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")

@@ -19,7 +19,7 @@ from queue import Empty, SimpleQueue
 
 from minibroker.common.green import new_queue
 
-from ..core.driver import DriverError, Leased
+from ...remote.driver import DriverError, Leased
 
 ABANDONED_POLL_TIMEOUT = 1.0
 """Seconds to wait for an abandoned poll to put its messages back."""

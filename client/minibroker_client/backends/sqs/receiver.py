@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
+from ...remote.driver import Leased, QueueMissing
 from ..core.deduplication import record_leased_ids
-from ..core.driver import Leased, QueueMissing
 from ..core.missing_queues import MissingQueues
 from .messages import MAX_BATCH_SIZE, Receipt, decode_message
 from .polls import Polls

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from ..core.driver import RegistryUnavailable
+from ...remote.driver import RegistryUnavailable
 from .requests import DELETED_RECENTLY_CODES, RETRY_DELAYS, Forbidden, QueueGone, Rejected, Requests
 from .tag_queues import TagQueues
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from typing import Any
 
-from ..core.driver import DriverError, QueueForbidden
+from ...remote.driver import DriverError, QueueForbidden
 
 QUEUE_MISSING_CODES = frozenset({"AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"})
 THROTTLING_CODES = frozenset(

@@ -24,7 +24,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-from ..core.driver import DriverError
+from ...remote.driver import DriverError
 from ..core.shared import wall_clock
 from .change_log import MAX_CHANGES, Change, ChangeLog
 from .requests import QueueGone, Requests

@@ -13,9 +13,9 @@ import pytest
 from pymongo.monitoring import CommandListener
 
 from minibroker_client import exceptions
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.mongodb import MongoDriver, transport
+from minibroker_client.remote.driver import DriverError
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 

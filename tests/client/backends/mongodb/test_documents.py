@@ -6,8 +6,8 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.mongodb.documents import decode_document, encode_document
+from minibroker_client.remote.driver import Outgoing
 
 FULL = Properties(
     content_type="text/plain", priority=9, correlation_id="c", type="t", headers={"a": [1, b"\xff"]}

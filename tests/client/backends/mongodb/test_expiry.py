@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from minibroker_client.backends.core.driver import Expired
+from minibroker_client.remote.driver import Expired
 
 from ..drivers import bodies, lease, outgoing
 from .conftest import expire_leases

@@ -9,8 +9,8 @@ import bson
 import pytest
 
 from minibroker_client import Connection, exceptions
-from minibroker_client.backends.core.driver import MIB, Outgoing
 from minibroker_client.backends.mongodb import FEATURES, MongoDriver
+from minibroker_client.remote.driver import MIB, Outgoing
 
 from ..drivers import bodies, declare, lease, outgoing, put
 from ..leases_contract import LeasesContract

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import exceptions
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.mongodb import change_history, transport
+from minibroker_client.remote.driver import DriverError
 
 from ...transport.clients import TransportClient
 from ..drivers import declare

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.mongodb import mongodb_driver
+from minibroker_client.remote.driver import DriverError
 
 from ..drivers import bodies, lease, outgoing, put
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
+from minibroker_client.remote.driver import DriverError
 
 from ..topology_contract import TopologyContract
 

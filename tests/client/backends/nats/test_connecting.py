@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
 from minibroker_client.backends.nats.connection import APIError
+from minibroker_client.remote.driver import DriverError
 
 from ....support.ports import refusing_port
 from ....support.servers.backends import NatsServer

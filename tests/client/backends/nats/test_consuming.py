@@ -9,9 +9,9 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.backends.core.connection import RemoteConnection
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import transport
 from minibroker_client.backends.nats.pulls import CONSUMER
+from minibroker_client.remote.driver import DriverError
 
 from ....support.waiting import wait_until
 from ...transport.clients import TransportClient

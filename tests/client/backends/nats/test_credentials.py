@@ -13,8 +13,8 @@ from urllib.parse import quote
 import pytest
 
 from minibroker_client import Connection, JobClient, Queue, Worker
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
+from minibroker_client.remote.driver import DriverError
 
 from ....docs.example_servers import with_test_urls
 from ....docs.manual import example

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
+from minibroker_client.remote.driver import DriverError
 
 from ....support.ports import free_ports
 from ....support.waiting import wait_until

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, Outgoing
 from minibroker_client.backends.nats import NatsDriver
+from minibroker_client.remote.driver import DriverError, Outgoing
 
 from ....support.servers.backends import NatsServer
 from ..drivers import bodies, declare, outgoing

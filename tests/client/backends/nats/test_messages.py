@@ -6,8 +6,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.nats.messages import decode_message, encode_headers, payload_size
+from minibroker_client.remote.driver import Outgoing
 
 from .conftest import message
 

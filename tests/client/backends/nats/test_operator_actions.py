@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import bucket
 from minibroker_client.backends.nats.pulls import CONSUMER
+from minibroker_client.remote.driver import DriverError
 
 from ..drivers import bodies, declare, lease, put
 from .admin import delete_queue, erase

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver, fetcher, nats_driver
 from minibroker_client.backends.nats.pulls import CONSUMER
+from minibroker_client.remote.driver import DriverError
 
 from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, driver_factory, lease, outgoing, put

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.backends.core.driver import RegistryUnavailable
 from minibroker_client.backends.nats import NatsDriver
 from minibroker_client.backends.nats.streams import bucket_name
+from minibroker_client.remote.driver import RegistryUnavailable
 
 from ....support.waiting import wait_until
 from ..drivers import bodies, declare, lease, outgoing, put

@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import TooLarge
 from minibroker_client.backends.nats import NatsDriver
 from minibroker_client.backends.nats.streams import MAX_STORED_BYTES, stream_names
+from minibroker_client.remote.driver import TooLarge
 
 from ....support.waiting import TIMEOUT
 from ..drivers import declare, outgoing

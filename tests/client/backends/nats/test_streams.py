@@ -4,9 +4,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.nats import NatsDriver
 from minibroker_client.backends.nats.pulls import CONSUMER
+from minibroker_client.remote.driver import DriverError
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import NatsServer

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from minibroker_client import Queue
-from minibroker_client.backends.core.driver import MIB, DriverError
 from minibroker_client.backends.postgresql import FEATURES, PostgresDriver, database, statements
+from minibroker_client.remote.driver import MIB, DriverError
 
 from ..drivers import bodies, declare, driver_factory, lease, outgoing, put
 from ..leases_contract import LeasesContract

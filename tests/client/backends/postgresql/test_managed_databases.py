@@ -8,10 +8,10 @@ from queue import SimpleQueue
 import pytest
 
 from minibroker_client import JobClient, Queue, Worker
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.postgresql import listener, readiness
 from minibroker_client.backends.postgresql.database import Database
 from minibroker_client.exceptions import MiniBrokerClientError, RecoverableConnectionError
+from minibroker_client.remote.driver import DriverError
 
 from ....docs.manual import example
 from ....support.installed import require_module

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.postgresql import PostgresDriver, database
+from minibroker_client.remote.driver import DriverError
 
 from ....support.forking import FORK_MARKS, run_in_fork
 from ....support.installed import require_module

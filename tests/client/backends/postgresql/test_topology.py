@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from minibroker_client import JobClient, Queue
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.core.topology import entity_key
+from minibroker_client.remote.driver import DriverError
 
 from ..conformance import declared
 from ..drivers import bodies, lease, put

@@ -17,7 +17,7 @@ from ..namespaces import address_of, url_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from minibroker_client.backends.core.driver import Leased
+    from minibroker_client.remote.driver import Leased
     from minibroker_client.transport.base import Address
 
     OpenDriver = Callable[..., RedisDriver]

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from minibroker_client.backends.core.driver import DriverError, Leased
 from minibroker_client.backends.redis.acks import AckConnection, AckTarget
+from minibroker_client.remote.driver import DriverError, Leased
 
 from ....support.forking import FORK_MARKS, run_in_fork
 from ....support.waiting import wait_until

@@ -11,9 +11,9 @@ import pytest
 import redis
 
 from minibroker_client import Connection, exceptions
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.redis import RedisDriver, clients, master, transport
 from minibroker_client.exceptions import OperationalError
+from minibroker_client.remote.driver import DriverError
 from minibroker_client.transport import get_transport
 
 from ....support.platforms import skip_under_wine

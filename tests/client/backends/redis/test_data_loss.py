@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Connection, Queue
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.redis.topology_hash import MAX_CHANGES
+from minibroker_client.remote.driver import DriverError
 
 from ....support.servers.backends import RedisServer
 from ....support.servers.shared import shared_server

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from redis import exceptions
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.redis.errors import error_code
+from minibroker_client.remote.driver import DriverError
 
 IN_SCRIPT = "Error running script (call to f_4d): @user_script:1: "
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection, Exchange, JobClient, Queue, Worker, exceptions
-from minibroker_client.backends.core.driver import QueueInfo
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.redis import RedisDriver
+from minibroker_client.remote.driver import QueueInfo
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import RedisServer

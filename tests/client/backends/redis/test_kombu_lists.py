@@ -9,10 +9,10 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing, QueueInfo
 from minibroker_client.backends.kombu.envelope import encode_envelope
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.redis.kombu_lists import KombuNames, ListLayout
+from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.shared import shared_server
@@ -21,7 +21,7 @@ from ..drivers import bodies
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from minibroker_client.backends.core.driver import Leased
+    from minibroker_client.remote.driver import Leased
 
     OpenDriver = Callable[..., RedisDriver]
 Q = "q"

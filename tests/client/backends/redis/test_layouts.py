@@ -8,8 +8,8 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing, QueueInfo
 from minibroker_client.backends.redis.layouts import SortedLayout, StreamLayout, choose_layout
+from minibroker_client.remote.driver import Outgoing, QueueInfo
 
 MESSAGE = Message("e", "k", Properties(priority=9, type="t"), b"\xff")
 PLAIN = {"body": b"\xff", "exchange": "e", "routing_key": "k", "type": "t", "priority": "9"}

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import DriverError, QueueInfo, RegistryUnavailable
 from minibroker_client.backends.core.topology import entity_key
+from minibroker_client.remote.driver import DriverError, QueueInfo, RegistryUnavailable
 
 from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, outgoing, put

@@ -8,9 +8,9 @@ import pytest
 import redis
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.redis import master as master_module
+from minibroker_client.remote.driver import DriverError
 from minibroker_client.transport.base import Address
 
 from ....support.servers.clusters.redis import ClusterNode, ManagedRedis, Sentinel

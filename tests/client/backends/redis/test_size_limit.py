@@ -3,8 +3,8 @@
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import MIB
 from minibroker_client.backends.redis import RedisDriver
+from minibroker_client.remote.driver import MIB
 from minibroker_client.transport.base import Address
 
 from ....support.servers.clusters.redis import ManagedRedis

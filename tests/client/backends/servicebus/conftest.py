@@ -8,8 +8,8 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.servicebus import ServiceBusDriver
+from minibroker_client.remote.driver import Outgoing
 from minibroker_client.transport.base import Address
 
 from ....support.servers.backends import ServiceBusServer

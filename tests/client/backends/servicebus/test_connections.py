@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection, Queue, exceptions
-from minibroker_client.backends.core.driver import DriverError, Outgoing
 from minibroker_client.backends.servicebus import links
+from minibroker_client.remote.driver import DriverError, Outgoing
 
 from ....support.proxy import Proxy
 from ....support.waiting import wait_until

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, Outgoing, QueueInfo, QueueMissing
 from minibroker_client.backends.servicebus import leasing, links
+from minibroker_client.remote.driver import DriverError, Outgoing, QueueInfo, QueueMissing
 
 from .admin import delete_queue
 from .conftest import bodies_of, message, put

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.backends.core import deduplication
-from minibroker_client.backends.core.driver import Leased, Outgoing
 from minibroker_client.backends.servicebus import topology_log
+from minibroker_client.remote.driver import Leased, Outgoing
 
 from .admin import delete_queue
 from .conftest import message

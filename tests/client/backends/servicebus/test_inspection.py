@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import QueueInfo
+from minibroker_client.remote.driver import QueueInfo
 
 from ....support.waiting import wait_until
 from .conftest import bodies_of, put

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Leased, Outgoing
 from minibroker_client.backends.servicebus.messages import (
     kombu_queue_name,
     unwrap_envelope,
     wrap_in_envelope,
 )
+from minibroker_client.remote.driver import Leased, Outgoing
 
 from ....support.installed import require_module
 from ....support.servers.shared import shared_server

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, QueueInfo
 from minibroker_client.backends.servicebus import ServiceBusDriver, namespace
+from minibroker_client.remote.driver import DriverError, QueueInfo
 from minibroker_client.transport.base import Address
 
 from .conftest import put

@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing, QueueInfo
 from minibroker_client.backends.servicebus.messages import (
     VALID_QUEUE_NAME,
     decode_message,
     encode_message,
     queue_name,
 )
+from minibroker_client.remote.driver import Outgoing, QueueInfo
 
 from .conftest import message, put
 

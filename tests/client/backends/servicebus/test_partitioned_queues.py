@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from minibroker_client.backends.core.driver import Outgoing, QueueInfo
+from minibroker_client.remote.driver import Outgoing, QueueInfo
 
 from .conftest import bodies_of, message, put
 

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.servicebus import partitions, topology_log
 from minibroker_client.backends.servicebus.receiver import Receiver
+from minibroker_client.remote.driver import DriverError
 
 from ....support.servers.backends import ServiceBusServer
 from ....support.waiting import wait_until

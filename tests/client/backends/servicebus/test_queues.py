@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import Outgoing, QueueInfo, QueueMissing
+from minibroker_client.remote.driver import Outgoing, QueueInfo, QueueMissing
 
 from .conftest import bodies_of, message, put
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import QueueInfo
 from minibroker_client.backends.core.fetch_plan import BRIEF_WAIT
 from minibroker_client.backends.servicebus import readiness
 from minibroker_client.backends.servicebus.receiver import _track_drained_credit
+from minibroker_client.remote.driver import QueueInfo
 
 from .conftest import bodies_of, put
 

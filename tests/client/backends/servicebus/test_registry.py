@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, RegistryUnavailable
 from minibroker_client.backends.servicebus import links
+from minibroker_client.remote.driver import DriverError, RegistryUnavailable
 
 from .conftest import put, raiser
 

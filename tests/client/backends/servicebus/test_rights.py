@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection, Queue, Worker
-from minibroker_client.backends.core.driver import DriverError, Outgoing, QueueForbidden
 from minibroker_client.exceptions import AccessRefused, ConnectionForced
+from minibroker_client.remote.driver import DriverError, Outgoing, QueueForbidden
 
 from ....support.waiting import wait_until
 from .conftest import bodies_of, message, put, raiser

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, QueueInfo
 from minibroker_client.backends.servicebus import links
+from minibroker_client.remote.driver import DriverError, QueueInfo
 
 from .conftest import bodies_of, put
 

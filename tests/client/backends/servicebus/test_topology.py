@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.servicebus import topology_log
 from minibroker_client.backends.servicebus.topology_log import Record, needed_records, replay
+from minibroker_client.remote.driver import DriverError
 
 from .conftest import raiser
 

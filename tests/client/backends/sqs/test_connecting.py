@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.sqs import SQSDriver, transport
 from minibroker_client.backends.sqs.sqs_driver import MAX_VISIBILITY_TIMEOUT
+from minibroker_client.remote.driver import DriverError
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 

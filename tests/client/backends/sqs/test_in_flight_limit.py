@@ -2,7 +2,7 @@
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
+from minibroker_client.remote.driver import DriverError
 
 from ....support.servers.shared import shared_server
 from ....support.waiting import TIMEOUT, wait_until

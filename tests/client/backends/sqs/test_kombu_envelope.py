@@ -14,9 +14,9 @@ from kombu.transport.SQS import Channel
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.kombu.envelope import encode_envelope
 from minibroker_client.backends.sqs.messages import KombuFormat, decode_message, parse_envelope
+from minibroker_client.remote.driver import Outgoing
 
 from ....support.servers.shared import shared_server
 from ..kombu_peers import KombuContract, Peers, next_delivery

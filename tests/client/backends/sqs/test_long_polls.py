@@ -8,8 +8,8 @@ from queue import SimpleQueue
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.sqs import polls
+from minibroker_client.remote.driver import DriverError
 
 from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, lease, outgoing, put

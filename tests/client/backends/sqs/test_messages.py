@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.backends.core.driver import Outgoing
 from minibroker_client.backends.sqs.messages import (
     MAX_DELAY,
     decode_message,
     encode_entry,
     queue_name,
 )
+from minibroker_client.remote.driver import Outgoing
 
 from ..drivers import outgoing
 

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker_client import Connection, Worker
-from minibroker_client.backends.core.driver import QueueForbidden
 from minibroker_client.backends.sqs import polls, receiver
 from minibroker_client.backends.sqs.messages import queue_name
 from minibroker_client.exceptions import (
@@ -18,6 +17,7 @@ from minibroker_client.exceptions import (
     MessageReturned,
     NotFound,
 )
+from minibroker_client.remote.driver import QueueForbidden
 
 from ....docs.manual import example
 from ....support.waiting import TIMEOUT, wait_until

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from botocore.exceptions import ClientError
 
-from minibroker_client.backends.core.driver import DriverError, QueueMissing, Refused
 from minibroker_client.backends.sqs import SQSDriver
 from minibroker_client.backends.sqs.messages import MAX_BATCH_BYTES, queue_name
+from minibroker_client.remote.driver import DriverError, QueueMissing, Refused
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests

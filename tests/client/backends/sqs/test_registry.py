@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError, RegistryUnavailable
 from minibroker_client.backends.sqs import registry, tag_queues
+from minibroker_client.remote.driver import DriverError, RegistryUnavailable
 
 from .conftest import fail, requests
 

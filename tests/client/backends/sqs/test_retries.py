@@ -9,9 +9,9 @@ import pytest
 from botocore import exceptions
 from botocore.stub import Stubber
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.sqs import requests
 from minibroker_client.backends.sqs.requests import QueueGone, Requests
+from minibroker_client.remote.driver import DriverError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

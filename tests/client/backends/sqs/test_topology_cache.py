@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client.backends.core.driver import DriverError
 from minibroker_client.backends.sqs import change_log, tags
+from minibroker_client.remote.driver import DriverError
 
 from ..drivers import declare, lease, put
 from . import admin

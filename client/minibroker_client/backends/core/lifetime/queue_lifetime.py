@@ -7,9 +7,9 @@ import time
 from minibroker.model.arguments import QueueDeclaration, QueueSettings
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 
+from ....remote.driver import DriverError
 from ....transport.base import SHARED_BUFFER
 from ..calls import Phase
-from ..driver import DriverError
 from ..queue import RemoteQueue
 from ..renewer import LeaseRenewer
 from ..topology import CONSUMED, entity_key, marker_key

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from minibroker.model.channel import SERVER_NAMED_PREFIX
 
-from ..driver import QueueMissing, SupportsForget
+from ....remote.driver import QueueMissing, SupportsForget
 from ..queue import RemoteQueue
 from ..stored_queue import backend_queue_names
 from ..topology import RETIRED, marker_key
