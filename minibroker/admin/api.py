@@ -11,7 +11,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from minibroker_client.settings.options import REMOTE, family_of
+from minibroker_client.settings.options import BACKENDS, family_of
 from minibroker_client.transport import scheme_of
 
 from ..common.file_urls import from_kombu_url, is_file_url
@@ -54,7 +54,7 @@ def chosen_url(url: str | None) -> str:
 
 def is_backend_url(url: str) -> bool:
     """Return whether a URL is for a backend, such as Redis or SQS."""
-    return _family(url) in {*REMOTE.split(), *SOCKET_SCHEMES}
+    return _family(url) in {*BACKENDS.split(), *SOCKET_SCHEMES}
 
 
 def is_postgresql_url(url: str) -> bool:

@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any
 
 from minibroker_client import exceptions
-from minibroker_client.backends.core.queue import RemoteQueue
+from minibroker_client.backends.core.queue import BackendQueue
 from minibroker_client.backends.core.scan import BATCH_SIZE, Scan, ready_range
-from minibroker_client.backends.core.stored_queue import RemoteEntry
+from minibroker_client.backends.core.stored_queue import BackendEntry
 from minibroker_client.transport.base import Listener, Returned
 
 from ... import errors
@@ -71,7 +71,7 @@ class BackendApi(Api):
     def max_body_size(self, other_bytes: int) -> int:
         """Return the size of the largest body that the backend accepts."""
         with self._session() as session:
-            return session.remote.driver.features.max_message_size
+            return session.backend.driver.features.max_message_size
 
 
 @contextmanager
@@ -102,19 +102,19 @@ def _reason(error: Exception) -> str:
 def _list_queues(session: Session) -> list[Row]:
     for name in session.options.get("predefined_queues") or ():
         session.find(name)
-    if session.remote.kombu.uses_envelope:
+    if session.backend.kombu.uses_envelope:
         session.notice(
             "queues that only Kombu programs have declared are not listed, but work by name"
         )
     queues = [each for _, each in sorted(session.vhost.queues.items())]
     if not queues and not session.has_declarations:
         raise RequestRejected("queues cannot be listed with create=false: none are declared")
-    if not queues and not session.remote.kombu.is_active:
+    if not queues and not session.backend.kombu.is_active:
         session.notice(f"no queues are declared; {NAMESPACE_HINT}")
-    return [_queue_row(session, queue) for queue in queues if isinstance(queue, RemoteQueue)]
+    return [_queue_row(session, queue) for queue in queues if isinstance(queue, BackendQueue)]
 
 
-def _queue_row(session: Session, queue: RemoteQueue) -> Row:
+def _queue_row(session: Session, queue: BackendQueue) -> Row:
     declaration = queue.declaration
     low = high = None
     try:
@@ -142,8 +142,8 @@ def _peek(session: Session, name: str, body: Row) -> Row:
     count, criteria = body["count"], MessageFilter.from_fields(body)
     if count < 1:
         raise ValueError(f"count must be at least 1, not {count}")
-    found: list[RemoteEntry] = []
-    with Scan(session.remote, session.queue(name)) as scan:
+    found: list[BackendEntry] = []
+    with Scan(session.backend, session.queue(name)) as scan:
         while len(found) < count and (
             batch := scan.next_batch(BATCH_SIZE if criteria else count - len(found))
         ):
@@ -168,7 +168,7 @@ def _report_peek(session: Session, scan: Scan, surplus: int) -> None:
         session.notice(f"about {remaining} more messages follow; {advice}")
 
 
-def _peeked(entry: RemoteEntry) -> PeekedMessage:
+def _peeked(entry: BackendEntry) -> PeekedMessage:
     message = entry.lease.message
     return PeekedMessage(
         entry.seq,
@@ -206,7 +206,7 @@ def _is_dropped_by_delayed_exchange(session: Session, message: Message) -> bool:
     """Check the route of a delayed message, which is routed at once and never returned."""
     exchange = session.vhost.exchanges.get(message.exchange)
     is_delayed = isinstance(exchange, DelayedExchange) and exchange.would_hold(message)
-    return is_delayed and not session.remote.topology.routes(with_delay_negated(message))
+    return is_delayed and not session.backend.topology.routes(with_delay_negated(message))
 
 
 def _purge(session: Session, name: str, _body: Row) -> Row:

@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from itertools import chain
 
 from minibroker_client.backends.core.scan import Scan
-from minibroker_client.backends.core.stored_queue import RemoteEntry
+from minibroker_client.backends.core.stored_queue import BackendEntry
 from minibroker_client.backends.kombu.foreign_queues import BROADCAST
 from minibroker_client.remote.driver import Outgoing
 
@@ -44,7 +44,7 @@ def move(session: Session, source: str, body: Row) -> Row:
         raise RequestRejected("a routing key can only be used with an exchange, not with a queue")
     elif body["to"] == source:
         raise RequestRejected(f"queue '{source}' is both the source and the target")
-    elif session.remote.kombu.uses_envelope:
+    elif session.backend.kombu.uses_envelope:
         # Kombu requeues a message by routing it again, which must not lead back to the source.
         target = _exchange_target(session, "", session.queue(body["to"]).name)
     else:
@@ -116,7 +116,7 @@ class Transfer:
         if limit < 1:
             raise RequestRejected(f"limit must be at least 1, not {limit}")
         with (
-            Scan(self._session.remote, self._session.queue(source)) as scan,
+            Scan(self._session.backend, self._session.queue(source)) as scan,
             _deferred_interrupt() as interrupted,
         ):
             try:
@@ -140,9 +140,9 @@ class Transfer:
             )
         return Moved(self._moved, dict(self._left), dict(self._received))
 
-    def _move_batch(self, scan: Scan, batch: list[RemoteEntry]) -> None:
-        copies: dict[RemoteEntry, list[Outgoing]] = {}
-        queues: dict[RemoteEntry, list[str]] = {}
+    def _move_batch(self, scan: Scan, batch: list[BackendEntry]) -> None:
+        copies: dict[BackendEntry, list[Outgoing]] = {}
+        queues: dict[BackendEntry, list[str]] = {}
         for entry in batch:
             if not self._dry_run and scan.drop_if_overdue(entry):
                 self._overdue += 1
@@ -164,15 +164,15 @@ class Transfer:
         fields = message.exchange, message.routing_key, message.properties, message.body
         with suppress(PreconditionFailed):  # another program may have stored an invalid TTL
             message = build_message(*fields)
-        remote = self._session.remote
-        with remote.lock:
+        backend = self._session.backend
+        with backend.lock:
             planned = self._target(message)
             if isinstance(planned, str):
                 return planned
-            first = len(remote.writes.puts)
+            first = len(backend.writes.puts)
             planned.execute()
-            copies = remote.writes.puts[first:]
-            del remote.writes.puts[first:]
+            copies = backend.writes.puts[first:]
+            del backend.writes.puts[first:]
         if any(each.queue != BROADCAST for each in copies):
             return [queue.name for queue in planned.queues], copies
         return f"exchange '{planned.message.exchange}' has no queue for the message"

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from minibroker_client import exceptions
-from minibroker_client.backends.core.queue import RemoteQueue
-from minibroker_client.backends.core.transport_connection import RemoteTransportConnection
+from minibroker_client.backends.core.queue import BackendQueue
+from minibroker_client.backends.core.transport_connection import BackendTransportConnection
 from minibroker_client.backends.kombu.foreign_queues import BROADCAST
 from minibroker_client.settings import options as table
 from minibroker_client.settings.parameters import Parameters
@@ -48,21 +48,21 @@ class Session:
         schemes = [Parameters().with_url(each).transport for each in urls]
         self.options = _parse_options(options, schemes)
         self.connection = _connect(urls, self.options, self.notice)
-        self.remote = self.connection.remote
-        self.vhost = self.remote.vhost
-        self.has_declarations = not self.remote.topology.is_local
+        self.backend = self.connection.backend
+        self.vhost = self.backend.vhost
+        self.has_declarations = not self.backend.topology.is_local
         """Whether the backend stores the declarations, which it does not with `create=False`."""
 
     def close(self) -> None:
         """Close the connection, which requeues any leased messages."""
         self.connection.close()
 
-    def find(self, name: str) -> RemoteQueue | None:
+    def find(self, name: str) -> BackendQueue | None:
         """Return the named queue, even an exclusive one, or `None` if it does not exist."""
         queues = self.vhost.queues
         if queues.get(name) in self.vhost.temporary:
             self._declare(name, passive=True)  # deletes it if it has expired
-        found = self.remote.kombu.with_queue(name, partial(queues.get, name))
+        found = self.backend.kombu.with_queue(name, partial(queues.get, name))
         if found is not None and name not in queues:  # a Kombu program's, or a predefined one
             self.vhost.register_queue(found)
         if name and found is None and not self.has_declarations:
@@ -71,20 +71,20 @@ class Session:
             )
             self._declare(name, passive=False)
             found = queues.get(name)
-        return found if isinstance(found, RemoteQueue) else None
+        return found if isinstance(found, BackendQueue) else None
 
-    def queue(self, name: str) -> RemoteQueue:
+    def queue(self, name: str) -> BackendQueue:
         """Return the named queue. Raises `RequestRejected` if it does not exist."""
         found = self.find(name)
         if found is None:
             raise RequestRejected(f"there is no queue {name!r}; {NAMESPACE_HINT}")
-        self.remote.kombu.check_backlog(found)
+        self.backend.kombu.check_backlog(found)
         return found
 
     def kombu_route(self, exchange: str, key: str) -> tuple[BaseQueue, ...] | None:
         """Return the queues that Kombu programs have bound, or `None` for an unknown exchange."""
-        kombu, message = self.remote.kombu, Message(exchange, key, Properties(), b"")
-        with self.remote.lock:
+        kombu, message = self.backend.kombu, Message(exchange, key, Properties(), b"")
+        with self.backend.lock:
             names = kombu.prepare_publish(message, True) if kombu.is_active else None
             if names is None:
                 return None
@@ -101,16 +101,16 @@ class Session:
 
 def _connect(
     urls: Sequence[str], given: dict[str, Any], notice: Callable[[object], None]
-) -> RemoteTransportConnection:
+) -> BackendTransportConnection:
     places = [Parameters(None).with_options(given).with_url(url) for url in urls]
     options = resolve_options(given, places)
     for name in sorted(table.COMMON_OPTIONS.intersection(options) - {"connect_timeout"}):
         notice(f"the option {name!r} has no effect on this command")
 
-    def connect_to(place: Parameters) -> RemoteTransportConnection:
+    def connect_to(place: Parameters) -> BackendTransportConnection:
         address = place.address(options, has_alternates=len(places) > 1)
         connection = get_transport(place.transport).connect(address)
-        assert isinstance(connection, RemoteTransportConnection)
+        assert isinstance(connection, BackendTransportConnection)
         return connection
 
     for place in places[:-1]:

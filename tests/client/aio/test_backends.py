@@ -46,7 +46,7 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection._shell._inner.remote.driver
+            driver = connection._shell._inner.backend.driver
             batches: list[int] = []
             put, all_started = driver.put, threading.Event()
 
@@ -144,7 +144,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
             assert message is not None
             shell = connection._shell
             assert isinstance(shell, ThreadedShell)
-            for entry in shell._inner.remote.leases.held.values():
+            for entry in shell._inner.backend.leases.held.values():
                 entry.deadline = 0.0
             message.ack()
             assert isinstance(await reported.get(), LeaseLost)
@@ -163,7 +163,7 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
             messages = [await queue.get() for _ in range(10)]
             shell = connection._shell
             assert isinstance(shell, ThreadedShell)
-            driver = shell._inner.remote.driver
+            driver = shell._inner.backend.driver
             acked: list[int] = []
             ack = driver.ack
 
@@ -199,7 +199,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             assert late is not None
             shell = connection._shell
             assert isinstance(shell, ThreadedShell)
-            held = list(shell._inner.remote.leases.held.values())
+            held = list(shell._inner.backend.leases.held.values())
             held[-1].deadline = 0.0
             free = threading.Event()
             shell._thread.submit(free.wait, TIMEOUT)
@@ -208,7 +208,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             free.set()
             assert isinstance(await reported.get(), LeaseLost)
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 0
-            assert not shell._inner.remote.leases.held
+            assert not shell._inner.backend.leases.held
 
     run_async(test)
 
@@ -262,7 +262,7 @@ def test_an_ack_lets_the_next_message_come_at_once(
             queue = await channel.declare_queue("q")
             for _ in range(5):
                 await channel.publish("", "q", b"x")
-            driver = connection._shell._inner.remote.driver
+            driver = connection._shell._inner.backend.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             async with queue.iterator() as messages:
                 for _ in range(5):
@@ -280,7 +280,7 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
             for number in range(12):
                 await channel.publish("", "q", b"%d" % number)
             shell: Any = connection._shell
-            driver = shell._inner.remote.driver
+            driver = shell._inner.backend.driver
             requests: list[Any] = []
             lease = driver.lease
 
@@ -312,7 +312,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
                 await channel.publish("", "q", b"x")
             messages = [await queue.get() for _ in range(10)]
             shell: Any = connection._shell
-            driver = shell._inner.remote.driver
+            driver = shell._inner.backend.driver
             sent: list[tuple[str, int]] = []
 
             def watch(name: str) -> None:
@@ -376,7 +376,7 @@ def test_a_consumer_that_follows_another_gets_messages_at_once(
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection._shell._inner.remote.driver
+            driver = connection._shell._inner.backend.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             for _ in range(5):
                 await channel.publish("", "q", b"x")
@@ -393,7 +393,7 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
             await channel.publish("", "q", b"x")
-            driver = connection._shell._inner.remote.driver
+            driver = connection._shell._inner.backend.driver
             renewed = threading.Event()
             renew = driver.renew
 
@@ -417,7 +417,7 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
             await channel.declare_queue("q")
             tag = await channel.consume("q", print)
             shell: Any = connection._shell
-            shell._inner.remote.on_backend_lost(OSError("it is gone"))
+            shell._inner.backend.on_backend_lost(OSError("it is gone"))
             shell._poll()
             await channel.cancel(tag)
             await channel.close()
@@ -435,7 +435,7 @@ def test_a_consumer_notices_a_loss_that_another_thread_detects_outside_a_fetch(u
             shell._fetch_until_closed = lambda: lost.wait(TIMEOUT) and fetch()
             await channel.consume("q", print)
             await asyncio.sleep(0)  # the shell checks for a loss once after each call
-            shell._inner.remote.on_backend_lost(OSError("a lease renewal has failed"))
+            shell._inner.backend.on_backend_lost(OSError("a lease renewal has failed"))
             lost.set()
             await connection.wait_closed()
             assert not connection.connected

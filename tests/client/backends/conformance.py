@@ -58,12 +58,12 @@ class Backend:
         return message
 
 
-def remote_of(connection):
-    return connection._engine.transport_connection.remote
+def backend_of(connection):
+    return connection._engine.transport_connection.backend
 
 
 def lose(connection):
-    remote_of(connection).on_backend_lost(OSError("connection reset"))
+    backend_of(connection).on_backend_lost(OSError("connection reset"))
 
 
 def declared(connection, *arguments, **options):
@@ -88,12 +88,12 @@ def drain_until(connection, condition):
 
 
 def queue_names(backend):
-    return set(remote_of(backend.connect()).vhost.queues)
+    return set(backend_of(backend.connect()).vhost.queues)
 
 
 def die(connection):
     """End a connection as if its process had been killed and its records had expired."""
-    remote = remote_of(connection)
-    with remote.lock:
-        remote.lifetime.registration.close()
+    backend = backend_of(connection)
+    with backend.lock:
+        backend.lifetime.registration.close()
         lose(connection)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.backends.core import channel as remote_channel
-from minibroker_client.backends.core import connection as remote_connection
+from minibroker_client.backends.core import channel as backend_channel
+from minibroker_client.backends.core import connection as backend_connection
 from minibroker_client.backends.core import (
     expiry,
     fetch_scheduler,
@@ -38,7 +38,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     parts = topology_cache, write_batch, fetch_scheduler, lease_table, missing_queues
     usage = queue_lifetime, registration, temporary, topology
-    for module in (remote_connection, shared, remote_channel, expiry, *parts, *usage):
+    for module in (backend_connection, shared, backend_channel, expiry, *parts, *usage):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

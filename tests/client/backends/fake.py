@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from minibroker.wire.amqp.spec import ConfirmSelect
-from minibroker_client.backends.core import connection as remote_connection
+from minibroker_client.backends.core import connection as backend_connection
 from minibroker_client.remote import (
     DriverError,
     Features,
@@ -25,7 +25,7 @@ from ..transport.clients import TransportClient
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from minibroker_client.backends.core.connection import RemoteConnection
+    from minibroker_client.backends.core.connection import BackendConnection
 
 __all__ = [
     "FEATURES",
@@ -168,7 +168,7 @@ class FakeDriver:
         self._called("lease", *wanted)
         leased = []
         for queue, limit in wanted:
-            now = remote_connection.time.monotonic()
+            now = backend_connection.time.monotonic()
             stored = self.backend.queues[queue]
             ready = [each for each in stored if each.token is None and each.hidden_until <= now]
             for each in ready[:limit]:
@@ -196,7 +196,7 @@ class FakeDriver:
             stored = self._find(lease)
             if stored is not None:
                 stored.token = None
-                stored.hidden_until = remote_connection.time.monotonic() + delay / 1000
+                stored.hidden_until = backend_connection.time.monotonic() + delay / 1000
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         self._called("renew", *(each.message.body for each in leases))
@@ -251,16 +251,16 @@ class FakeClient(TransportClient):
         self.driver = driver
         transport = RemoteTransport(lambda _: driver, driver.features)
         super().__init__(transport, Address("fake", options=options))
-        self.remote: RemoteConnection = self.connection.remote  # type: ignore[attr-defined]  # a remote transport
+        self.backend: BackendConnection = self.connection.backend  # type: ignore[attr-defined]  # a backend transport
         self.renewer = StubRenewer()
         for name in RENEWER_METHODS:
-            setattr(self.remote.renewer, name, getattr(self.renewer, name))
+            setattr(self.backend.renewer, name, getattr(self.renewer, name))
 
     def use_real_renewer(self) -> Any:
         """Remove the stub, and return the connection's own renewer."""
         for name in RENEWER_METHODS:
-            delattr(self.remote.renewer, name)
-        return self.remote.renewer
+            delattr(self.backend.renewer, name)
+        return self.backend.renewer
 
     def consume(self, queue: str = "q", **options: Any) -> str:
         tag: str = self.channel.consume(queue, self.deliveries.append, **options)
@@ -277,12 +277,12 @@ class FakeClient(TransportClient):
     def grow_lease_batch(self, queue: str = "q") -> None:
         """Grow a queue's lease batch, as if its consumers had received many messages."""
         for _ in range(10):
-            self.remote.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # a remote queue
+            self.backend.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # a backend queue
 
     def confirm(self) -> None:
         """Enable publisher confirms, as if the connection had just published."""
         self.channel.call(ConfirmSelect())
-        self.remote.writes._put_at = remote_connection.time.monotonic()
+        self.backend.writes._put_at = backend_connection.time.monotonic()
 
     def open_channel(self) -> Any:
         """Open another channel on the connection."""

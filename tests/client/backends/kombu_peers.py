@@ -90,7 +90,7 @@ class Peers:
 def stop_renewing(client: TransportClient) -> None:
     """Stop renewing a client's leases, as if its process were suspended."""
     connection: Any = client.connection
-    connection.remote.renewer.stop()
+    connection.backend.renewer.stop()
 
 
 def next_delivery(client: TransportClient, queue: str) -> Any:

@@ -42,7 +42,7 @@ def test_closing_requeues_prefetched_and_unacked_messages(
     client.channel.ack(1)
     client.connection.close()
     assert backend.bodies("q") == [b"1", b"2"]
-    assert client.remote.leases.held == {}
+    assert client.backend.leases.held == {}
     assert client.driver.calls[-1] == ("close",)
     assert client.renewer.calls[-1] == "stop"
 
@@ -197,8 +197,8 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     backend = FakeBackend()
     drivers = [FakeDriver(backend) for _ in range(3)]
     left = iter(drivers)
-    remote = RemoteTransport(lambda _: next(left), FEATURES)
-    clients = [TransportClient(remote, Address("fake")) for _ in drivers]
+    fake = RemoteTransport(lambda _: next(left), FEATURES)
+    clients = [TransportClient(fake, Address("fake")) for _ in drivers]
     clients[0].channel.call(QueueDeclare("q"))
     for number, client in enumerate(clients):
         client.publish("q", b"%d" % number)
@@ -216,7 +216,7 @@ def test_messages_being_leased_are_requeued_when_another_thread_closes(
 ) -> None:
     """The backend has returned the message, but no consumer has received it yet."""
     part_name, name = step.split(".")
-    part = getattr(client.remote, part_name)
+    part = getattr(client.backend, part_name)
     original = getattr(part, name)
 
     def closed_before(*arguments: object) -> object:
@@ -242,7 +242,7 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
     client.consume()
     client.driver.before["lease"] = client.connection.close
     waits: list[object] = []
-    monkeypatch.setattr(client.remote.fetcher._changed, "wait", waits.append)
+    monkeypatch.setattr(client.backend.fetcher._changed, "wait", waits.append)
     monkeypatch.setattr(fetch_scheduler, "CLOSE_TIMEOUT", 0.01)
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.connection.drain(0)
@@ -257,13 +257,13 @@ def test_a_signal_handlers_close_runs_after_the_current_drain_step(
 ) -> None:
     """This thread holds the reentrant lock, so the lock does not protect the half-updated model."""
     part_name, name = step.split(".")
-    part = getattr(client.remote, part_name)
+    part = getattr(client.backend, part_name)
     original, closed_within = getattr(part, name), []
 
     def signalled(*arguments: object) -> object:
         monkeypatch.setattr(part, name, original)
         client.connection.close()
-        closed_within.append(client.remote.closed)
+        closed_within.append(client.backend.closed)
         return original(*arguments)
 
     client.publish("q", b"1")
@@ -271,4 +271,4 @@ def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     monkeypatch.setattr(part, name, signalled)
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.connection.drain(60)
-    assert (closed_within, client.remote.closed, backend.bodies("q")) == ([False], True, [b"1"])
+    assert (closed_within, client.backend.closed, backend.bodies("q")) == ([False], True, [b"1"])

@@ -18,13 +18,13 @@ from minibroker_client.remote.driver import Refused
 from .conformance import (
     RECOVER,
     Backend,
+    backend_of,
     consume,
     declared,
     die,
     drain_until,
     lose,
     queue_names,
-    remote_of,
 )
 from .namespaces import KINDS
 
@@ -66,7 +66,7 @@ def test_a_declaration_recreates_a_queue_that_an_operator_deleted(backend):
 def test_a_consumer_recovers_after_the_backend_has_lost_everything(backend):
     worker = backend.connect(**RECOVER)
     _, bodies = consume(worker, Queue("jobs"))
-    lost = remote_of(worker)
+    lost = backend_of(worker)
     backend.wait_for_propagation()
     backend.admin.erase(backend.address)
     backend.wait_for_propagation()
@@ -144,7 +144,7 @@ def test_the_expiry_sweep_does_not_count_as_a_delivery(backend):
     jobs = declared(connection, "jobs", queue_arguments=arguments)
     connection.Producer().publish("job", routing_key="jobs")
     for _ in range(2):
-        sweep(remote_of(backend.connect()).vhost.expiring)
+        sweep(backend_of(backend.connect()).vhost.expiring)
     message = backend.get(jobs)
     assert not message.delivery_info["redelivered"]
     assert "x-delivery-count" not in message.headers
@@ -184,7 +184,7 @@ def test_a_rejected_dead_letter_is_not_deleted(backend, monkeypatch, refusals, f
     queues = {"dead": declared(connection, "dead")}
     queues["jobs"] = declared(connection, "jobs", queue_arguments=DEAD)
     connection.Producer().publish("job", routing_key="jobs")
-    driver = remote_of(connection).driver
+    driver = backend_of(connection).driver
     put, too_large = driver.put, [Refused(0, "too large")] * refusals
 
     def refusing_put(batch):

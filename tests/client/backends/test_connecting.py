@@ -83,8 +83,8 @@ def test_a_new_connection_loads_existing_declarations() -> None:
         topology_entries={'["q","q"]': '{"durable": true}', '["e","e"]': '{"type": "topic"}'}
     )
     link = RemoteTransport(lambda _: FakeDriver(backend), FEATURES).connect(Address("fake"))
-    assert link.remote.vhost.queues["q"].declaration.durable
-    assert link.remote.vhost.exchanges["e"].type == "topic"
+    assert link.backend.vhost.queues["q"].declaration.durable
+    assert link.backend.vhost.exchanges["e"].type == "topic"
     link.close()
 
 
@@ -107,8 +107,8 @@ def test_the_capabilities_follow_the_features() -> None:
 
 def test_exclusive_queues_of_two_connections_have_two_owners() -> None:
     backend = FakeBackend()
-    remote = RemoteTransport(lambda _: FakeDriver(backend), FEATURES)
-    one, other = remote.connect(Address("fake")), remote.connect(Address("fake"))
-    assert one.remote.lifetime.registration.id != other.remote.lifetime.registration.id
+    fake = RemoteTransport(lambda _: FakeDriver(backend), FEATURES)
+    one, other = fake.connect(Address("fake")), fake.connect(Address("fake"))
+    assert one.backend.lifetime.registration.id != other.backend.lifetime.registration.id
     one.close()
     other.close()

@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
-from minibroker_client.backends.core import queue as remote_queue
+from minibroker_client.backends.core import queue as backend_queue
 from minibroker_client.backends.core.fetch_scheduler import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL
 from minibroker_client.backends.core.topology_cache import TOPOLOGY_REFRESH_INTERVAL
 
@@ -119,19 +119,19 @@ def test_without_consumers_draining_waits_for_events_from_other_threads(
 
     def consume_and_delete() -> None:
         start_time.wait(10)
-        with client.remote.lock:  # the waiting thread has released it
+        with client.backend.lock:  # the waiting thread has released it
             tags.append(client.consume())
             client.channel.call(QueueDelete("q"))
 
     thread = threading.Thread(target=consume_and_delete)
     thread.start()
-    before = client.remote.fetcher._wait_for_credit
+    before = client.backend.fetcher._wait_for_credit
 
     def wait(seconds: float) -> None:
         start_time.set()
         before(10.0)
 
-    monkeypatch.setattr(client.remote.fetcher, "_wait_for_credit", wait)  # the clock is manual
+    monkeypatch.setattr(client.backend.fetcher, "_wait_for_credit", wait)  # the clock is manual
     client.connection.drain(1)
     thread.join(10)
     assert client.cancelled == tags
@@ -161,13 +161,13 @@ def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
 
     def delete() -> None:
         other.channel.call(QueueDelete("q"))
-        client.remote.topology.refresh(force=True)
+        client.backend.topology.refresh(force=True)
         client.driver.backend.queues["q"] = kept  # the message was in transit
 
     client.driver.before["lease"] = delete
     assert client.drain_all() == []
     assert client.driver.pop_calls("nack") == [("nack", b"hello")]
-    assert client.remote.leases.held == {}
+    assert client.backend.leases.held == {}
 
 
 def test_taking_events_keeps_deliveries_and_their_order(client: FakeClient) -> None:
@@ -177,7 +177,7 @@ def test_taking_events_keeps_deliveries_and_their_order(client: FakeClient) -> N
     client.consume()
     client.connection.drain(0)
     number = client.publish("q", b"3")
-    client.remote.writes.flush()
+    client.backend.writes.flush()
     link: Any = client.connection
     link.reader.handle_events()
     assert len(client.deliveries) == 1
@@ -233,7 +233,7 @@ def test_get_requests_the_size_only_if_the_lease_does_not_report_it(
 def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
     client: FakeClient, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(remote_queue, "COUNT_CACHE_THRESHOLD", 3)
+    monkeypatch.setattr(backend_queue, "COUNT_CACHE_THRESHOLD", 3)
     for _ in range(9):
         client.publish("q")
 
@@ -296,7 +296,7 @@ def test_size_and_purge_come_from_the_backend(client: FakeClient, backend: FakeB
 
 
 def test_a_deleted_queue_causes_no_backend_calls(client: FakeClient) -> None:
-    queue: Any = client.remote.vhost.queues["q"]
+    queue: Any = client.backend.vhost.queues["q"]
     client.channel.call(QueueDelete("q"))
     client.driver.calls.clear()
     assert (queue.message_count, queue.purge()) == (0, 0)

@@ -48,15 +48,15 @@ def send(client: FakeClient, exchange: str = "e", body: bytes = b"hello", key: s
 
 
 def read(client: FakeClient) -> None:
-    client.remote.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
 
 
 def test_another_clients_declarations_are_visible(open_client: OpenClient) -> None:
     other, client = open_client(), open_client()
     declare_and_bind(other)
     read(client)
-    assert set(client.remote.vhost.queues) == {"q"}
-    assert "e" in client.remote.vhost.exchanges
+    assert set(client.backend.vhost.queues) == {"q"}
+    assert "e" in client.backend.vhost.exchanges
     client.driver.calls.clear()
     send(client)
     assert client.driver.backend.bodies("q") == [b"hello"]
@@ -73,8 +73,8 @@ def test_another_clients_deletions_are_visible(open_client: OpenClient) -> None:
     other.channel.call(QueueDelete("q"))
     other.channel.call(ExchangeDelete("e"))
     read(client)
-    assert client.remote.vhost.queues == {}
-    assert "e" not in client.remote.vhost.exchanges
+    assert client.backend.vhost.queues == {}
+    assert "e" not in client.backend.vhost.exchanges
 
 
 def test_loading_the_topology_writes_nothing(open_client: OpenClient) -> None:
@@ -103,7 +103,7 @@ def test_the_second_of_two_conflicting_concurrent_queue_declarations_fails(
     second.driver.before["add"] = lambda: first.channel.call(QueueDeclare("q", durable=True))
     with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'durable'"):
         second.channel.call(QueueDeclare("q", durable=False))
-    assert second.remote.vhost.queues["q"].declaration.durable
+    assert second.backend.vhost.queues["q"].declaration.durable
 
 
 def test_two_equivalent_concurrent_queue_declarations_both_succeed(open_client: OpenClient) -> None:
@@ -122,7 +122,7 @@ def test_the_second_of_two_conflicting_concurrent_exchange_declarations_fails(
     second.driver.before["add"] = lambda: first.channel.call(ExchangeDeclare("e", "topic"))
     with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'type'"):
         second.channel.call(ExchangeDeclare("e", "direct"))
-    assert second.remote.vhost.exchanges["e"].type == "topic"
+    assert second.backend.vhost.exchanges["e"].type == "topic"
 
 
 def test_a_delayed_exchange_declared_first_by_another_client_delays_in_the_backend(
@@ -192,7 +192,7 @@ def test_exclusive_queues_are_deleted_with_their_connection(open_client: OpenCli
     assert owner.driver.pop_calls("delete") == [("delete", "mine")]
     assert client.driver.backend.topology_entries == {}
     read(client)
-    assert client.remote.vhost.queues == {}
+    assert client.backend.vhost.queues == {}
 
 
 @pytest.mark.parametrize("what", ["exchange", "queue"])
@@ -217,7 +217,7 @@ def test_an_auto_delete_exchange_is_removed_from_the_backend_with_its_last_bindi
     client.channel.call(QueueBind("q", "e"))
     client.channel.call(QueueUnbind("q", "e"))
     assert list(client.driver.backend.topology_entries) == [entity_key("q", "q")]
-    assert "e" not in client.remote.vhost.exchanges
+    assert "e" not in client.backend.vhost.exchanges
 
 
 def test_an_auto_delete_exchange_stays_if_another_client_replaced_its_binding(
@@ -243,7 +243,7 @@ def test_a_queue_recreated_by_another_client_is_bound_as_before(open_client: Ope
     other.channel.call(QueueDeclare("q", durable=True))
     other.channel.call(QueueBind("q", "e"))
     read(client)
-    assert client.remote.vhost.queues["q"].declaration.durable
+    assert client.backend.vhost.queues["q"].declaration.durable
     send(client)
     assert client.driver.backend.bodies("q") == [b"hello"]
 
@@ -291,7 +291,7 @@ def test_a_queue_is_registered_with_the_driver_before_it_is_used(open_client: Op
     ]
     client = open_client()
     assert client.driver.pop_calls("register_queue", "declare") == [("register_queue", "q")]
-    queue: Any = client.remote.vhost.queues["q"]
+    queue: Any = client.backend.vhost.queues["q"]
     assert queue.declaration.arguments == {"x-max-priority": 3}
 
 
@@ -309,7 +309,7 @@ def test_forget_is_called_for_queues_deleted_by_another_client(open_client: Open
 def test_a_queue_that_turns_out_to_be_deleted_while_it_is_counted_is_empty(
     confirming: FakeClient, open_client: OpenClient
 ) -> None:
-    queue = confirming.remote.vhost.queues["q"]
+    queue = confirming.backend.vhost.queues["q"]
     confirming.publish("q")
     open_client().channel.call(QueueDelete("q"))
     assert queue.message_count == 0
@@ -333,12 +333,12 @@ def test_a_consumer_refreshes_the_topology_periodically(client: FakeClient, cloc
 def test_the_topology_is_loaded_only_when_its_version_changed(
     client: FakeClient, open_client: OpenClient
 ) -> None:
-    client.remote.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
     client.driver.calls.clear()
-    client.remote.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
     assert client.driver.pop_calls("version", "load") == [("version",)]
     open_client().channel.call(QueueDeclare("another"))
-    client.remote.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
     assert client.driver.pop_calls("version", "load") == [("version",), ("load",)]
 
 
@@ -346,8 +346,8 @@ def test_a_topology_without_a_version_is_loaded_each_time(
     client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client.driver, "version", lambda: None)
-    client.remote.topology.refresh(force=True)
-    client.remote.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
+    client.backend.topology.refresh(force=True)
     assert client.driver.pop_calls("load") == [("load",), ("load",)]
 
 
@@ -375,12 +375,12 @@ def test_looking_up_routes_has_no_side_effects(client: FakeClient) -> None:
         ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     )
     client.driver.calls.clear()
-    queue = client.remote.vhost.queues["q"]
-    assert client.remote.topology.routes(Message("", "q", PLAIN, b"")) == (queue,)
-    assert client.remote.topology.routes(Message("", "nowhere", PLAIN, b"")) == ()
-    assert client.remote.topology.routes(Message("not there", "q", PLAIN, b"")) == ()
+    queue = client.backend.vhost.queues["q"]
+    assert client.backend.topology.routes(Message("", "q", PLAIN, b"")) == (queue,)
+    assert client.backend.topology.routes(Message("", "nowhere", PLAIN, b"")) == ()
+    assert client.backend.topology.routes(Message("not there", "q", PLAIN, b"")) == ()
     assert client.driver.calls == []
-    assert client.remote.writes.puts == []
+    assert client.backend.writes.puts == []
 
 
 def test_a_queue_just_declared_by_another_client_is_found(open_client: OpenClient) -> None:
@@ -424,11 +424,11 @@ def test_a_clients_own_change_does_not_hide_a_concurrent_change(
     declare_and_bind(client)
     with monkeypatch.context() as patch:  # between the version check and the write
         patch.setattr(
-            client.remote.topology, "refresh", lambda _: other.channel.call(QueueDeclare("theirs"))
+            client.backend.topology, "refresh", lambda _: other.channel.call(QueueDeclare("theirs"))
         )
         client.channel.call(own)
     read(client)
-    assert "theirs" in client.remote.vhost.queues
+    assert "theirs" in client.backend.vhost.queues
 
 
 def test_deleting_costs_the_same_however_much_else_is_declared(client: FakeClient) -> None:
@@ -472,7 +472,7 @@ def test_a_binding_read_before_its_queue_applies_once_the_queue_is_read(
     other, client = open_client(), open_client()
     declare_and_bind(other)
     topology = other.driver.backend.topology_entries
-    client.remote.vhost.apply_topology(
+    client.backend.vhost.apply_topology(
         {key: topology[key] for key in topology if key != entity_key("q", "q")}
     )
     read(client)

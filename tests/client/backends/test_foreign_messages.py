@@ -70,7 +70,7 @@ def test_a_foreign_message_and_its_dead_letter_are_readable(kind):
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     with Connection(url, transport_options=options) as connection:
         queue = connection.SimpleQueue("q", queue_args=arguments)
-        driver = queue.channel._usable_transport.remote.driver
+        driver = queue.channel._usable_transport.backend.driver
         target = SimpleNamespace(driver=driver, url=url, prefix=options["prefix"])
         for payload, fields, headers in cases:
             SENDERS[kind](target, payload.encode() if isinstance(payload, str) else payload, fields)

@@ -71,15 +71,15 @@ def test_a_single_threaded_program_blocks_beside_a_saturated_queue(saturated, le
 def test_a_fetch_thread_blocks_for_a_small_part_of_the_handling_time(
     saturated, leases, clock, handling_time, wait
 ):
-    saturated.remote.fetcher.has_fetch_thread = True
+    saturated.backend.fetcher.has_fetch_thread = True
     clock.seconds += handling_time
     saturated.connection.fetch(1.0)
     assert leases == [({"idle"}, pytest.approx(wait))]
 
 
 def test_a_short_timeout_checks_every_queue_before_it_expires(saturated, clock, monkeypatch):
-    saturated.remote.fetcher.has_fetch_thread = True
-    monkeypatch.setattr(saturated.remote.fetcher, "_wait_for_credit", clock.sleep)
+    saturated.backend.fetcher.has_fetch_thread = True
+    monkeypatch.setattr(saturated.backend.fetcher, "_wait_for_credit", clock.sleep)
     saturated.publish("idle", b"rare")
     saturated.connection.drain(MAX_IDLE_INTERVAL / 10)
     assert saturated.deliveries[-1].message.body == b"rare"

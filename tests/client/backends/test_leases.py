@@ -29,7 +29,7 @@ def open_client(connect_to_each_backend: OpenClient) -> OpenClient:
 def stop_renewing(client: TransportClient) -> None:
     """Stop renewing a client's leases, as if its process were suspended."""
     connection: Any = client.connection
-    connection.remote.renewer.stop()
+    connection.backend.renewer.stop()
 
 
 def next_delivery(client: TransportClient, seconds: float = TIMEOUT) -> Any:
@@ -292,7 +292,7 @@ def test_a_lost_connections_messages_are_requeued_by_its_replacement(
     first.channel.consume("q", first.deliveries.append)
     delivery = next_delivery(first)
     lost: Any = first.connection
-    lost.remote.on_backend_lost(RuntimeError("the cable was cut"))
+    lost.backend.on_backend_lost(RuntimeError("the cable was cut"))
     second.channel.continue_delivery_tags(first.channel)
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(delivery.tag)

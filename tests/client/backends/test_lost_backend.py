@@ -64,7 +64,7 @@ def test_a_lost_backend_receives_no_more_calls(client: FakeClient) -> None:
     client.consume()
     client.drain_all()
     client.driver.calls.clear()
-    client.remote.on_backend_lost(RuntimeError("the cable was cut"))
+    client.backend.on_backend_lost(RuntimeError("the cable was cut"))
     assert client.driver.calls == [("close",)]
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.publish("q")
@@ -73,9 +73,9 @@ def test_a_lost_backend_receives_no_more_calls(client: FakeClient) -> None:
 
 
 def test_the_first_close_reason_is_kept(client: FakeClient) -> None:
-    first = client.remote.on_backend_lost(RuntimeError("first"))
+    first = client.backend.on_backend_lost(RuntimeError("first"))
     assert isinstance(first, ConnectionForced)
-    assert client.remote.on_backend_lost(RuntimeError("second")) is first is client.remote._error
+    assert client.backend.on_backend_lost(RuntimeError("second")) is first is client.backend._error
 
 
 def test_a_driver_bug_is_not_treated_as_a_lost_backend(
@@ -100,7 +100,7 @@ def test_every_call_reports_why_the_connection_was_lost(client: FakeClient) -> N
 
 def test_drain_reports_a_loss_detected_in_the_background(client: FakeClient) -> None:
     client.consume()
-    client.remote.on_backend_lost(RuntimeError("the cable was cut"))
+    client.backend.on_backend_lost(RuntimeError("the cable was cut"))
     with pytest.raises(exceptions.ConnectionForced, match="the cable was cut"):
         client.connection.drain(0)
     assert client.channel.lost
@@ -125,7 +125,7 @@ def test_a_lost_connections_leases_are_requeued_by_the_next_connection(
     first.consume()
     first.grow_lease_batch()
     first.connection.drain(0)
-    first.remote.on_backend_lost(RuntimeError("the cable was cut"))
+    first.backend.on_backend_lost(RuntimeError("the cable was cut"))
     assert first.driver.backend.bodies("q") == []
     second.channel.continue_delivery_tags(first.channel)
     assert second.driver.pop_calls("nack") == [("nack", b"0", b"1", b"2")]
@@ -140,7 +140,7 @@ def test_losing_the_backend_again_during_channel_recovery_is_retried(
     client: FakeClient, open_client: OpenClient, method: str
 ) -> None:
     client.hold(1)
-    client.remote.on_backend_lost(OSError("it is gone"))
+    client.backend.on_backend_lost(OSError("it is gone"))
     second = open_client()
     second.driver.failing_methods.add(method)
     with pytest.raises(exceptions.RecoverableConnectionError):

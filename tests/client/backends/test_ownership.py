@@ -254,7 +254,7 @@ def test_a_signal_handler_closes_a_consumer_that_waits(
 def test_messages_interrupted_by_ctrl_c_are_requeued_on_close(
     open_client: OpenClient, filled: TransportClient
 ) -> None:
-    driver = filled.connection.remote.driver
+    driver = filled.connection.backend.driver
     lease = driver.lease
 
     def interrupted(*arguments: Any) -> None:

@@ -77,7 +77,7 @@ def test_leases_are_settled_in_their_levels(
     client.channel.ack(2, multiple=True)
     client.channel.nack(3)
     clock.seconds += client.driver.lease_seconds / 2
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     assert client.driver.pop_calls("renew") == [("renew", b"0")]
     client.channel.ack(4)
     assert [len(backend.queues[name]) for name in (*LEVELS, "plain")] == [0, 1, 0, 0]
@@ -92,7 +92,7 @@ def test_a_lost_lease_is_reported_with_the_right_delivery_tag(
     client.drain_all()
     backend.queues["jobs.p1"].clear()
     clock.seconds += client.driver.lease_seconds / 2
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     client.channel.ack(2)
     with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
         client.channel.ack(1)

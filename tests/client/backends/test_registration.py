@@ -25,16 +25,16 @@ def registry(clock, monkeypatch):
 
 def queues_after_a_publish(client):
     client.publish("mine")
-    return set(client.remote.vhost.queues)
+    return set(client.backend.vhost.queues)
 
 
 def test_an_exclusive_queue_stays_for_as_long_as_its_owner_renews(registry, open_client, clock):
     owner = open_client()
     owner.channel.call(QueueDeclare("mine", exclusive=True))
-    lifetime = owner.remote.lifetime.registration.lifetime
+    lifetime = owner.backend.lifetime.registration.lifetime
     for _ in range(5):
         clock.seconds += lifetime / 2
-        owner.remote.flush_and_renew()
+        owner.backend.flush_and_renew()
         assert queues_after_a_publish(open_client()) == {"mine"}
     clock.seconds += lifetime
     assert queues_after_a_publish(open_client()) == set()
@@ -76,5 +76,5 @@ def test_restarting_a_consumer_in_a_loop_spares_an_expensive_registry(registry, 
         worker.channel.cancel(worker.consume())
     assert len(writes) == 2
     clock.seconds += 30
-    worker.remote.flush_and_renew()
+    worker.backend.flush_and_renew()
     assert registry.load() == {}

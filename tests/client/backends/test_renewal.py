@@ -80,14 +80,14 @@ def stop_and_join(renewer: LeaseRenewer) -> None:
 
 def test_a_lease_is_renewed_when_a_third_of_it_is_over(client: FakeClient, clock: Clock) -> None:
     client.hold(2)
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     clock.seconds += LEASE / 3
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     assert client.driver.pop_calls("renew") == []
     clock.seconds += 1
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     assert client.driver.pop_calls("renew") == [("renew", b"0", b"1")]
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     clock.seconds += LEASE - 1
     client.channel.ack(1)
     assert client.driver.pop_calls("renew") == []
@@ -101,7 +101,7 @@ def test_prefetched_messages_are_renewed_too(client: FakeClient, clock: Clock) -
     client.connection.drain(0)
     client.driver.calls.clear()
     clock.seconds += LEASE / 2
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     assert client.driver.pop_calls("renew") == [("renew", b"0", b"1", b"2")]
     clock.seconds += LEASE * 0.9
     assert client.drain_all() == [b"1", b"2"]
@@ -125,11 +125,11 @@ def test_a_renewal_marks_only_the_lost_leases(
     client.hold(2)
     backend.queues["q"][0].token = None
     clock.seconds += LEASE / 2
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     client.channel.ack(2)
     with pytest.raises(exceptions.LeaseLost):
         client.channel.ack(1)
-    client.remote.writes.flush()
+    client.backend.writes.flush()
     assert backend.bodies("q") == [b"0"]
 
 
@@ -139,10 +139,10 @@ def test_a_lease_settled_during_its_renewal_is_not_lost(client: FakeClient, cloc
 
     def ack_and_flush() -> None:
         client.channel.ack(1)
-        client.remote.writes.flush()
+        client.backend.writes.flush()
 
     client.driver.before["renew"] = ack_and_flush
-    client.remote.leases.renew()
+    client.backend.leases.renew()
     client.channel.ack(2)
     assert client.driver.backend.queues["q"] == []
 
@@ -154,14 +154,14 @@ def test_a_lease_found_lost_by_a_renewal_cannot_be_settled_and_affects_no_other(
     client.consume()
     client.drain_all()
     backend.lose_leases()
-    [entry] = client.remote.leases.held.values()
-    client.remote.leases.mark_lost([entry.lease])
+    [entry] = client.backend.leases.held.values()
+    client.backend.leases.mark_lost([entry.lease])
     client.driver.calls.clear()
     with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
         client.channel.nack(1)
     assert client.driver.pop_calls("ack", "nack") == []
-    assert client.remote.leases.held == {}
-    assert client.remote.leases.take_lost_acks() == 0
+    assert client.backend.leases.held == {}
+    assert client.backend.leases.take_lost_acks() == 0
 
 
 def test_the_thread_does_not_start_before_the_first_lease() -> None:

@@ -17,7 +17,7 @@ from minibroker_client.exceptions import MessageReturned, NotFound
 from ...support.installed import require_module
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT, wait_until
-from .conformance import consume, drain_until, queue_names, remote_of
+from .conformance import backend_of, consume, drain_until, queue_names
 from .namespaces import url_of
 
 kombu = require_module("kombu")
@@ -188,7 +188,7 @@ def test_an_auto_delete_queues_unacked_messages_return_to_kombu(system, ending):
         others = [] if ending == "cancel" else [consume(system.connect(), consumer.queues[0])[0]]
         for each in (consumer, *others):
             each.cancel()
-        remote_of(connection).topology.refresh(True)
+        backend_of(connection).topology.refresh(True)
         held[0].requeue()
     connection.close()
     assert sorted(each.payload for each in iter(theirs.get, None)) == list(range(5))
@@ -294,7 +294,7 @@ def test_replies_to_many_callers_use_bounded_memory(system, monkeypatch):
     connection = system.connect()
     for number in range(20):
         connection.Producer().publish(number, routing_key=f"caller-{number}")
-    assert len(remote_of(connection).driver.layouts) <= 5
+    assert len(backend_of(connection).driver.layouts) <= 5
     assert take(system.kombu_queue("caller-0")).payload == 0
 
 
@@ -351,20 +351,20 @@ def test_a_consumer_restores_its_binding_in_kombus_table(system, kind, monkeypat
     monkeypatch.setattr(kombu_traffic, "BINDING_CHECK_INTERVAL", 0)
     connection = system.connect()
     _, bodies = consume(connection, ours.Queue("jobs", ours.Exchange("work", kind), "job"))
-    remote = remote_of(connection)
-    [row] = remote.driver.peers.bindings("work")
-    remote.driver.peers.set_binding(row, False)
+    backend = backend_of(connection)
+    [row] = backend.driver.peers.bindings("work")
+    backend.driver.peers.set_binding(row, False)
     for expected in ([], [row]):  # the first check could overlap another client's unbind
-        remote.kombu.poll(at_once=True)
-        assert remote.driver.peers.bindings("work") == expected
+        backend.kombu.poll(at_once=True)
+        assert backend.driver.peers.bindings("work") == expected
     system.connect(kombu).Producer(exchange=kombu.Exchange("work", kind)).publish(1, "job")
     drain_until(connection, lambda: bodies == [1])
     assert "restored the binding of queue 'jobs'" in caplog.text
 
     system.connect().default_channel.queue_unbind("jobs", "work", "job")
     for _ in range(3):
-        remote.kombu.poll(at_once=True)
-    assert remote.driver.peers.bindings("work") == []
+        backend.kombu.poll(at_once=True)
+    assert backend.driver.peers.bindings("work") == []
 
 
 @with_binding_tables

@@ -54,7 +54,7 @@ def test_the_documented_limit_holds(kind, envelope, byte, limit, reserve):
 )
 def test_a_driver_reports_only_the_oversized_message_as_too_large(kind, size, tmp_path):
     with clients_in_namespace(kind, tmp_path) as connect:
-        driver = connect().connection.remote.driver
+        driver = connect().connection.backend.driver
         declare(driver)
         refused = driver.put([outgoing(body) for body in (b"1", TEXT * size, b"3")]).refused
     assert [(type(each), each.place) for each in refused] == [(TooLarge, 1)]

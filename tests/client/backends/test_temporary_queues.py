@@ -14,7 +14,7 @@ from minibroker_client.exceptions import NotFound
 from minibroker_client.pidbox import Mailbox
 
 from ...support.waiting import TIMEOUT
-from .conformance import Backend, consume, declared, die, drain_until, queue_names, remote_of
+from .conformance import Backend, backend_of, consume, declared, die, drain_until, queue_names
 from .namespaces import KINDS
 
 pytestmark = pytest.mark.integration
@@ -70,7 +70,7 @@ def test_an_expiring_queue_is_deleted_once_its_time_is_up_and_it_has_no_consumer
     declared(connection, "expired", expires=600)
     declared(connection, "recent", expires=year)
     for name in ("consumed", "expired"):
-        remote_of(connection).driver.registry.unregister(queue_record_id("used", name))
+        backend_of(connection).driver.registry.unregister(queue_record_id("used", name))
     sweep(backend)
     assert queue_names(backend) == {"consumed", "recent"}
 

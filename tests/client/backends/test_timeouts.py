@@ -38,7 +38,7 @@ def stalled(client, method="put"):
         yield entered
     finally:
         resumed.set()
-        with client.remote.lock:
+        with client.backend.lock:
             pass
 
 

@@ -93,7 +93,7 @@ def test_forbidden_traffic_ends_the_connection_so_that_a_key_can_be_replaced(
 def test_the_expiry_sweep_skips_a_queue_that_it_cannot_read(client, error, warnings, caplog):
     client.channel.call(QueueDeclare("step", arguments=EXPIRING))
     reject(client.driver, "lease_expired", error)
-    assert sweep(client.remote.vhost.expiring) == MAX_SWEEP_INTERVAL
+    assert sweep(client.backend.vhost.expiring) == MAX_SWEEP_INTERVAL
     assert len(caplog.records) == warnings
 
 

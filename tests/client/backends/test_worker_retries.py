@@ -69,11 +69,11 @@ def test_a_retry_in_an_earlier_releases_delay_queue_arrives(backend, create):
 
 
 def sweeps_in_an_hour(client, clock):
-    client.remote.topology.refresh(True)
+    client.backend.topology.refresh(True)
     client.driver.calls.clear()
     end = clock.seconds + 3600
     while clock.seconds < end:
-        clock.sleep(sweep(client.remote.vhost.expiring))
+        clock.sleep(sweep(client.backend.vhost.expiring))
     return len(client.driver.pop_calls("lease"))
 
 

@@ -41,7 +41,7 @@ def _transport(connection):
 
 
 def _driver(connection):
-    return _transport(connection).remote.driver
+    return _transport(connection).backend.driver
 
 
 # -- Connecting
@@ -198,12 +198,12 @@ visibility_timeout = peek_lock_seconds = lease
 
 def ack_window(site):
     connection = site.connect(5)
-    remote, channel = _transport(connection).remote, connection.channel()
-    site.monkeypatch.setattr(type(remote.renewer), "flush_soon", lambda _: None)
+    backend, channel = _transport(connection).backend, connection.channel()
+    site.monkeypatch.setattr(type(backend.renewer), "flush_soon", lambda _: None)
     first, _ = [_publish(connection) and wait_until(lambda: channel.get("q")) for _ in range(2)]
-    with remote.lock:
+    with backend.lock:
         first.ack()
-        assert len(remote.leases.acks) == 1
+        assert len(backend.leases.acks) == 1
 
 
 def prefix(site):

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from minibroker_client import Connection, DoNotRetry, JobClient, Queue, RemoteError
-from minibroker_client.backends.core.channel import RemoteChannel
+from minibroker_client.backends.core.channel import BackendChannel
 from minibroker_client.exceptions import LeaseLost
 
 from ...support.servers.kinds import create_server
@@ -290,7 +290,7 @@ def test_late_ack_is_logged_as_a_lost_lease(target, caplog, monkeypatch):
     def ack_too_late(_channel, tag, _multiple=False):
         raise LeaseLost.of(tag)
 
-    monkeypatch.setattr(RemoteChannel, "ack", ack_too_late)
+    monkeypatch.setattr(BackendChannel, "ack", ack_too_late)
     with Flavour("blocking") as flavour:
         worker = flavour.worker(target.url)
         worker.handler("jobs")(str)

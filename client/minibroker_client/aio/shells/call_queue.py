@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 from ...backends.core.batched_gets import BatchedGets
 
 if TYPE_CHECKING:
-    from ...backends.core.connection import RemoteConnection
+    from ...backends.core.connection import BackendConnection
 
 T = TypeVar("T")
 CALL = "call"
@@ -45,7 +45,7 @@ class CallQueue:
     """The calls of one connection that are queued for its thread, in one event loop.
 
     Args:
-        remote: The backend connection.
+        backend: The backend connection.
         submit: Runs a function on the thread.
         on_finished: Called in the event loop after each batch, with the errors of the calls that
             are not awaited.
@@ -53,12 +53,12 @@ class CallQueue:
 
     def __init__(
         self,
-        remote: RemoteConnection,
+        backend: BackendConnection,
         submit: Callable[[Callable[[], None]], object],
         on_finished: Callable[[list[Exception]], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._remote = remote
+        self._backend = backend
         self._submit = submit
         self._on_finished = on_finished
         self._waiting: list[Call] = []
@@ -101,24 +101,24 @@ class CallQueue:
             if kind == SEND:
                 self._send(batch)
             elif kind == GET:
-                with BatchedGets(self._remote.writes, [each.queue for each in batch]):
+                with BatchedGets(self._backend.writes, [each.queue for each in batch]):
                     self._run(batch)
             else:
                 for each in batch:
                     self._run([each])
             # A call may have settled a delivery or added a consumer.
-            self._remote.fetcher.notify_credit()
+            self._backend.fetcher.notify_credit()
 
     def _send(self, batch: Sequence[Call]) -> None:
         """Run calls that buffer their output until the last of them sends it."""
-        remote = self._remote
+        backend = self._backend
         last = len(batch) - 1
         try:
-            failed = self._run(batch, lambda index: setattr(remote, "more_follows", index < last))
+            failed = self._run(batch, lambda index: setattr(backend, "more_follows", index < last))
         finally:
-            remote.more_follows = None
-        if failed and remote.writes.has_pending:  # the last call failed before it sent the batch
-            remote.renewer.flush_soon()
+            backend.more_follows = None
+        if failed and backend.writes.has_pending:  # the last call failed before it sent the batch
+            backend.renewer.flush_soon()
 
     def _run(self, batch: Sequence[Call], before: Callable[[int], None] = lambda _: None) -> bool:
         """Run calls and pass their outcomes to the event loop. Returns whether any call failed."""

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from minibroker.jobs.requests import JobRequest
     from minibroker.model.contents import JobResult
 
-    from ...backends.core.channel import RemoteChannel
-    from ...backends.core.transport_connection import RemoteTransportConnection
+    from ...backends.core.channel import BackendChannel
+    from ...backends.core.transport_connection import BackendTransportConnection
     from ...backends.postgresql.transactions import Target
     from ...backends.transport import RemoteTransport
 
@@ -48,7 +48,7 @@ class ThreadedChannel:
     directory_id = ""
     socket_channel = None
 
-    def __init__(self, shell: ThreadedShell, raw: RemoteChannel) -> None:
+    def __init__(self, shell: ThreadedShell, raw: BackendChannel) -> None:
         self._shell = shell
         self.raw = raw
         self.publish_tracker = raw.publish_tracker
@@ -178,7 +178,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
 
     def __init__(
         self,
-        inner: RemoteTransportConnection,
+        inner: BackendTransportConnection,
         thread: ThreadPoolExecutor,
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
@@ -190,7 +190,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self._ended = False
         self._closing = False
         self._thread = thread
-        self._queue = CallQueue(inner.remote, thread.submit, self._on_calls_finished)
+        self._queue = CallQueue(inner.backend, thread.submit, self._on_calls_finished)
         self._failures: deque[Exception] = deque()
         """The errors of acks, nacks and rejects that `dispatch` has not raised yet."""
         self._fetch_thread: threading.Thread | None = None
@@ -224,7 +224,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
     @property
     def reason(self) -> Exception | None:
         """The backend's failure, if one has ended the connection."""
-        if (failure := self._inner.remote.failure) is None:
+        if (failure := self._inner.backend.failure) is None:
             return None
         error = ConnectionLost(f"the connection was lost: {failure}")
         error.__cause__ = failure.__cause__
@@ -233,22 +233,22 @@ class ThreadedShell(Shell[ThreadedChannel]):
     @property
     def has_implicit_queues(self) -> bool:
         """Whether a Kombu program may consume from a queue of which the backend has no record."""
-        return self._inner.remote.kombu.has_implicit_queues
+        return self._inner.backend.kombu.has_implicit_queues
 
     @property
     def stores_declarations(self) -> bool:
         """Whether the backend stores the declarations, which it does not with `create=False`."""
-        return not self._inner.remote.topology.is_local
+        return not self._inner.backend.topology.is_local
 
     @property
     def features(self) -> Features:
         """The backend's features and limits."""
-        return self._inner.remote.driver.features
+        return self._inner.backend.driver.features
 
     @property
     def lease_seconds(self) -> float:
         """The duration of a lease that is not renewed."""
-        return self._inner.remote.driver.lease_seconds
+        return self._inner.backend.driver.lease_seconds
 
     @property
     def has_job_requests(self) -> bool:
@@ -261,25 +261,25 @@ class ThreadedShell(Shell[ThreadedChannel]):
 
     async def may_have_other_consumers(self, queue: str) -> bool:
         """Return whether another connection consumes from a queue, or that is unknown."""
-        remote = self._inner.remote
+        backend = self._inner.backend
 
         def check() -> bool:
-            with remote.lock:
-                return remote.lifetime.has_other_consumers(queue, default=True)
+            with backend.lock:
+                return backend.lifetime.has_other_consumers(queue, default=True)
 
         return await self.call(check)
 
     def nack_forbidden_publishes(self) -> None:
         """Nack a publish that the credentials do not allow, instead of ending the connection."""
-        self._inner.remote.writes.nacks_denied = True
+        self._inner.backend.writes.nacks_denied = True
 
     def admit_job_output(self) -> None:
         """Mark the connection as a worker's, whose publishes a full backend should accept."""
-        self._inner.remote.writes.is_worker = True
+        self._inner.backend.writes.is_worker = True
 
     def limit_counts(self, limit: int) -> None:
         """Let the backend stop counting a queue's messages at `limit`, if that saves time."""
-        if isinstance(driver := self._inner.remote.driver, SupportsCountLimit):
+        if isinstance(driver := self._inner.backend.driver, SupportsCountLimit):
             driver.limit_counts(limit)
 
     def mark_optional(self, queue: str) -> None:
@@ -317,7 +317,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self._start_fetching()
         return result
 
-    async def get(self, raw: RemoteChannel, queue: str, no_ack: bool) -> Fetched | None:
+    async def get(self, raw: BackendChannel, queue: str, no_ack: bool) -> Fetched | None:
         """Fetch a message on the thread, after all earlier calls."""
         self._ensure_open()
         return await self._queue.request(GET, partial(raw.get, queue, no_ack), queue)
@@ -362,7 +362,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
             self._fetch_thread.start()
 
     def _fetch_until_closed(self) -> None:
-        self._inner.remote.fetcher.has_fetch_thread = True
+        self._inner.backend.fetcher.has_fetch_thread = True
         wait = min(FETCH_TIMEOUT, self.features.longest_wait / 2)
         while not self._closing and not self._inner.closed:
             self._may_lease.wait()
@@ -443,9 +443,9 @@ class ThreadedShell(Shell[ThreadedChannel]):
         """Stop fetching and close. This is one call, because the awaiting task may be cancelled."""
         if self._fetch_thread is not None:
             with suppress(MiniBrokerClientError):  # the error has closed the connection
-                self._inner.remote.fetcher.interrupt()
+                self._inner.backend.fetcher.interrupt()
             while self._fetch_thread.is_alive():  # it may have read `_closing` just too early
-                self._inner.remote.fetcher.notify_credit()
+                self._inner.backend.fetcher.notify_credit()
                 self._fetch_thread.join(0.05)
         if not self._inner.closed:
             self._inner.close()
@@ -459,7 +459,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
         self._on_lost()
 
 
-def _close_abandoned(connecting: Future[RemoteTransportConnection]) -> None:
+def _close_abandoned(connecting: Future[BackendTransportConnection]) -> None:
     """Close a connection that was established after its caller stopped waiting."""
     if not connecting.cancelled() and connecting.exception() is None:
         connecting.result().close()

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from minibroker.errors import AMQPError
 
-from .queue import RemoteQueue
-from .stored_queue import RemoteEntry
+from .queue import BackendQueue
+from .stored_queue import BackendEntry
 from .write_batch import WriteBatch
 
 
@@ -23,8 +23,8 @@ class BatchedGets:
     def __init__(self, writes: WriteBatch, queues: Iterable[str]) -> None:
         self._writes, self._leases = writes, writes.leases
         self._remaining = Counter(queues)
-        self._leased: dict[RemoteQueue, deque[RemoteEntry]] = {}
-        self._empty: set[RemoteQueue] = set()
+        self._leased: dict[BackendQueue, deque[BackendEntry]] = {}
+        self._empty: set[BackendQueue] = set()
 
     def __enter__(self) -> None:
         self._leases.batched_get = self.take
@@ -39,7 +39,7 @@ class BatchedGets:
             with suppress(AMQPError):
                 self._writes.flush()
 
-    def take(self, queue: RemoteQueue) -> RemoteEntry | None:
+    def take(self, queue: BackendQueue) -> BackendEntry | None:
         """Return the next leased message of `queue`, or `None` if the queue is empty."""
         leased = self._leased.setdefault(queue, deque())
         if not leased and queue not in self._empty:

@@ -1,7 +1,7 @@
 """The transport channel for backends.
 
-It extends the `memory://` channel, running on a model with remote queues. It decides when
-each AMQP method refreshes the topology and flushes the write batch.
+It extends the `memory://` channel, running on a model whose queues are in the backend. It decides
+when each AMQP method refreshes the topology and flushes the write batch.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from ...local.model_connection import ModelConnection
 from ...remote.driver import HidesQueues
 from ...settings.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Arguments, Fetched, Listener, TransportChannel, UnknownCount, name_of
-from .connection import RemoteConnection
+from .connection import BackendConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .fetch_scheduler import MIN_POLL_INTERVAL
-from .queue import RemoteQueue
-from .stored_queue import RemoteEntry
+from .queue import BackendQueue
+from .stored_queue import BackendEntry
 from .unsupported import arguments_with, check_consumer, check_levels, check_queue, check_temporary
 from .write_batch import Nacked, PendingPublish
 
@@ -55,7 +55,7 @@ class LastTimedPublish(threading.local):
     publish: tuple[int, Deadline] | None = None
 
 
-class RemoteChannel(MemoryChannel):
+class BackendChannel(MemoryChannel):
     """A `TransportChannel` on a backend connection, with that connection's thread safety."""
 
     def __init__(
@@ -67,11 +67,11 @@ class RemoteChannel(MemoryChannel):
         ack_window: int,
     ) -> None:
         super().__init__(connection, inner, listener)
-        assert isinstance(inner.connection, RemoteConnection)
+        assert isinstance(inner.connection, BackendConnection)
         assert isinstance(connection.reader, TimedReader)
-        self.remote, self._reader = inner.connection, connection.reader
+        self.backend, self._reader = inner.connection, connection.reader
         self._ack_window = ack_window
-        features = self.remote.driver.features
+        features = self.backend.driver.features
         inner.max_message_size = features.max_message_size
         inner._update_fast_path()
         self._batch = features.batch
@@ -82,15 +82,15 @@ class RemoteChannel(MemoryChannel):
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
         super().continue_delivery_tags(lost)
-        if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
-            self.call_model("channel.open", self.remote.requeue_leases_of, lost.remote)
+        if isinstance(lost, BackendChannel) and lost.backend.driver is not self.backend.driver:
+            self.call_model("channel.open", self.backend.requeue_leases_of, lost.backend)
 
     def call(self, method: spec.MethodRecord) -> Any:
         """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
         if isinstance(method, TOPOLOGY_METHODS):
             self.refresh_topology(name_of(method))
         if isinstance(method, spec.QueueDeclare) and not method.passive:
-            features, queues = self.remote.driver.features, self.remote.vhost.queues
+            features, queues = self.backend.driver.features, self.backend.vhost.queues
             self._raise_if_unsupported(
                 check_queue(method, features) or check_levels(method, queues, features)
             )
@@ -109,37 +109,39 @@ class RemoteChannel(MemoryChannel):
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
         elif isinstance(method, spec.JobsQos) and not method.prefetch_count:
-            self.remote.fetcher.restart_blocked_fetch()
+            self.backend.fetcher.restart_blocked_fetch()
         elif isinstance(method, spec.QueueUnbind):
             binding = method.exchange, method.routing_key, method.queue
-            self.call_model("queue.unbind", self.remote.kombu.unbind, *binding)
+            self.call_model("queue.unbind", self.backend.kombu.unbind, *binding)
         return answer
 
     def _with_queue(self, method: str, queue: str, operation: Callable[[], T]) -> T:
-        return self.call_model(method, self.remote.kombu.with_queue, queue, operation)
+        return self.call_model(method, self.backend.kombu.with_queue, queue, operation)
 
     def _find_queue(self, method: spec.QueueDeclare) -> Any:
         """Declare a queue passively. A caller that may not count may still require the queue."""
-        answer = self.remote.kombu.with_queue(method.queue, partial(super().call, method))
+        answer = self.backend.kombu.with_queue(method.queue, partial(super().call, method))
         if isinstance(count := answer.message_count, UnknownCount):
             if count.is_missing:
                 raise NotFound(count.reason)
             text = f"queue {answer.queue!r} is reported with 0 messages: {count.reason}"
-            self.remote.calls.warn_once(text)
+            self.backend.calls.warn_once(text)
         return answer
 
     def _declare_queue(self, method: spec.QueueDeclare) -> Any:
-        lifetime = self.remote.lifetime
-        with self.remote.lock:
+        lifetime = self.backend.lifetime
+        with self.backend.lock:
             shared = lifetime.share_buffer(method)
             reason = check_temporary(shared, lifetime.is_supported)
         self._raise_if_unsupported(reason)
         answer = super().call(shared)
         for argument in arguments_with("ignored", method):
-            self.remote.calls.warn_once(f"the queue argument {argument} has no effect on a backend")
-        with self.remote.lock:
-            queue = self.remote.vhost.queues.get(answer.queue)
-            if shared is not method and isinstance(queue, RemoteQueue):
+            self.backend.calls.warn_once(
+                f"the queue argument {argument} has no effect on a backend"
+            )
+        with self.backend.lock:
+            queue = self.backend.vhost.queues.get(answer.queue)
+            if shared is not method and isinstance(queue, BackendQueue):
                 lifetime.acquire(queue)
         return answer
 
@@ -147,26 +149,26 @@ class RemoteChannel(MemoryChannel):
         """Repair what the cached topology cannot show: a dead client, or deleted storage."""
         name: object = method.queue
         if isinstance(name, str):  # the model rejects other names
-            with self.remote.lock:
-                self.remote.lifetime.remove_if_ended(method)
+            with self.backend.lock:
+                self.backend.lifetime.remove_if_ended(method)
                 if isinstance(method, spec.QueueDeclare) and not method.passive:
-                    self.remote.vhost.restore_storage(name)
+                    self.backend.vhost.restore_storage(name)
 
     def _update_registration(self, consumed: str | None = None) -> None:
         """Show other clients that a queue has a consumer now, and which queues no longer do."""
-        remote = self.remote
-        with remote.lock:
-            if remote.closed:
+        backend = self.backend
+        with backend.lock:
+            if backend.closed:
                 return
-            queue = None if consumed is None else remote.vhost.queues.get(consumed)
-            if isinstance(queue, RemoteQueue) and queue.owner is None:
-                remote.lifetime.acquire(queue)
-            remote.lifetime.finish_releases()
-            remote.kombu.poll(at_once=True)
+            queue = None if consumed is None else backend.vhost.queues.get(consumed)
+            if isinstance(queue, BackendQueue) and queue.owner is None:
+                backend.lifetime.acquire(queue)
+            backend.lifetime.finish_releases()
+            backend.kombu.poll(at_once=True)
 
     def _refresh_if_unknown(self, method: str, queue: str) -> None:
         """Refresh the topology if the queue is unknown, or may have ended with another client."""
-        vhost = self.remote.vhost
+        vhost = self.backend.vhost
         found = vhost.queues.get(queue)
         is_temporary = method == "basic.consume" and found in vhost.temporary
         if found is None or found in vhost.owned_by_others or is_temporary:
@@ -182,13 +184,13 @@ class RemoteChannel(MemoryChannel):
     def refresh_topology(self, method: str) -> None:
         """Load topology changes from the backend. `method` is the AMQP method named in errors."""
         if not self.inner.closed:
-            self.call_model(method, self.remote.topology.refresh, True)
+            self.call_model(method, self.backend.topology.refresh, True)
 
     def flush(self, method: str) -> None:
         """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
         if method != "basic.cancel":
-            self.remote.writes.defer_requeues(False)
-        self.call_model(method, self.remote.writes.flush)
+            self.backend.writes.defer_requeues(False)
+        self.call_model(method, self.backend.writes.flush)
 
     # -- Publishing
 
@@ -215,20 +217,20 @@ class RemoteChannel(MemoryChannel):
         if timeout is not None and self._timed_calls.applies_to(timeout):
             message = exchange, routing_key, body, properties, mandatory
             return self._publish_until(Deadline(timeout), message)
-        remote = self.remote
+        backend = self.backend
         try:
-            with remote.vhost.lock:
+            with backend.vhost.lock:
                 foreign = self._prepare_route(exchange, routing_key, body, properties, mandatory)
-                first = len(remote.writes.puts)
+                first = len(backend.writes.puts)
                 number = self._route((exchange, routing_key, body, properties, mandatory), foreign)
-                more = remote.more_follows
+                more = backend.more_follows
                 if (
                     number
-                    and first < len(remote.writes.puts) < self._batch
-                    and (remote.writes.published_recently if more is None else more)
+                    and first < len(backend.writes.puts) < self._batch
+                    and (backend.writes.published_recently if more is None else more)
                 ):
                     if not first:
-                        remote.renewer.flush_soon()
+                        backend.renewer.flush_soon()
                 else:  # under the lock, so that no other thread receives this publish's rejection
                     self.flush("basic.publish")
                 return number
@@ -239,18 +241,18 @@ class RemoteChannel(MemoryChannel):
         self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
     ) -> list[str] | None:
         """Refresh the topology if it is stale or has no route, and return any foreign queues."""
-        if self.remote.lifetime.is_check_due():
-            self.call_model("basic.publish", self.remote.lifetime.remove_abandoned_queues)
+        if self.backend.lifetime.is_check_due():
+            self.call_model("basic.publish", self.backend.lifetime.remove_abandoned_queues)
         if self._polls_topology:
-            self.call_model("basic.publish", self.remote.topology.refresh)
+            self.call_model("basic.publish", self.backend.topology.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
             return None
-        message, kombu = Message(exchange, key, properties, body), self.remote.kombu
+        message, kombu = Message(exchange, key, properties, body), self.backend.kombu
         names: list[str] | None = None
         if kombu.is_active and not self.inner.closed:
             names = self.call_model("basic.publish", kombu.prepare_publish, message, mandatory)
-        elif not self.remote.topology.routes(message):
+        elif not self.backend.topology.routes(message):
             self.refresh_topology("basic.publish")
             if not (mandatory or self.inner.closed):
                 self._warn_if_undeclared(message)
@@ -261,10 +263,14 @@ class RemoteChannel(MemoryChannel):
 
     def _may_be_forbidden(self, queue: str) -> bool:
         """Return whether the backend may have hidden a queue because access to it is denied."""
-        remote, driver = self.remote, self.remote.driver
-        if self.inner.closed or queue in remote.vhost.queues or not isinstance(driver, HidesQueues):
+        backend, driver = self.backend, self.backend.driver
+        if (
+            self.inner.closed
+            or queue in backend.vhost.queues
+            or not isinstance(driver, HidesQueues)
+        ):
             return False
-        return bool(self.call_model("basic.publish", remote.calls.call, driver.may_hide_queues))
+        return bool(self.call_model("basic.publish", backend.calls.call, driver.may_hide_queues))
 
     def _warn_if_undeclared(self, message: Message) -> None:
         """Warn about a message for a missing queue, which Kombu would have stored by its name."""
@@ -273,8 +279,8 @@ class RemoteChannel(MemoryChannel):
         is_reply = queue.startswith(SERVER_NAMED_PREFIX) or (
             properties.correlation_id is not None and not properties.reply_to
         )
-        if queue and not (message.exchange or is_reply or self.remote.topology.routes(message)):
-            self.remote.calls.warn_once(
+        if queue and not (message.exchange or is_reply or self.backend.topology.routes(message)):
+            self.backend.calls.warn_once(
                 f"dropped a message for queue {queue!r}, which is not declared. Declare it before "
                 f"publishing, for example with declare=[Queue({queue!r})]",
                 MAX_UNDECLARED_WARNINGS,
@@ -282,26 +288,26 @@ class RemoteChannel(MemoryChannel):
 
     def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
-        remote = self.remote
-        first = remote.writes.publish_start = len(remote.writes.puts)
+        backend = self.backend
+        first = backend.writes.publish_start = len(backend.writes.puts)
         try:
             if (headers := message[3].headers) and DELAY_HEADER in headers:
-                properties, remote.writes.delay = pop_delay(message[3])
+                properties, backend.writes.delay = pop_delay(message[3])
                 message = *message[:3], properties, message[4]
             if foreign is None:
                 number = super().publish(*message)
             else:
-                with remote.kombu.publishing(message[0], foreign):
+                with backend.kombu.publishing(message[0], foreign):
                     number = super().publish(*message)
         except BaseException:  # the message goes to all of its queues or to none
-            del remote.writes.puts[first:]
+            del backend.writes.puts[first:]
             raise
         finally:
-            remote.writes.delay = 0
-        end = len(remote.writes.puts)
+            backend.writes.delay = 0
+        end = len(backend.writes.puts)
         if end > first:
             publish = PendingPublish(self.inner, number, first, end, message[4])
-            remote.writes.publishes.append(publish)
+            backend.writes.publishes.append(publish)
         return number
 
     def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
@@ -324,28 +330,28 @@ class RemoteChannel(MemoryChannel):
         All backend calls come before the routing, so that a timeout cannot hide the sequence
         number of a message that was published.
         """
-        remote = self.remote
+        backend = self.backend
         exchange, key, body, properties, _ = message
-        with deadline.holding(remote.lock):
+        with deadline.holding(backend.lock):
             needs_backend = (
-                len(remote.writes.puts) >= self._batch
-                or (self._polls_topology and remote.topology.is_stale())
-                or remote.lifetime.is_check_due()
-                or (remote.kombu.is_active and bool(exchange))
-                or not remote.topology.routes(Message(exchange, key, properties, body))
+                len(backend.writes.puts) >= self._batch
+                or (self._polls_topology and backend.topology.is_stale())
+                or backend.lifetime.is_check_due()
+                or (backend.kombu.is_active and bool(exchange))
+                or not backend.topology.routes(Message(exchange, key, properties, body))
             )
         foreign = None
         if needs_backend:
             foreign = self._timed_calls.run(partial(self._prepare_batch, message), deadline)
-        with deadline.holding(remote.lock):
-            first = len(remote.writes.puts)
+        with deadline.holding(backend.lock):
+            first = len(backend.writes.puts)
             number = self._route(message, foreign)
-            if remote.writes.puts and not first:
-                remote.renewer.flush_soon()
+            if backend.writes.puts and not first:
+                backend.renewer.flush_soon()
         return number
 
     def _prepare_batch(self, message: PublishArguments) -> list[str] | None:
-        if len(self.remote.writes.puts) >= self._batch:
+        if len(self.backend.writes.puts) >= self._batch:
             self.flush("basic.publish")
         return self._prepare_route(*message)
 
@@ -414,7 +420,7 @@ class RemoteChannel(MemoryChannel):
         )  # fmt: skip
         tag = self._with_queue("basic.consume", queue, consume)
         self.call_model("basic.consume", self._update_registration, queue or self.inner._last_queue)
-        self.remote.fetcher.restart_blocked_fetch()
+        self.backend.fetcher.restart_blocked_fetch()
         return tag
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
@@ -422,9 +428,9 @@ class RemoteChannel(MemoryChannel):
         self._refresh_if_unknown("basic.get", queue)
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
-            self.call_model("basic.get", self.remote.topology.refresh)  # as for a consumer
-        if isinstance(found, RemoteQueue) and not self.inner.closed:
-            self.call_model("basic.get", self.remote.kombu.check_backlog, found)
+            self.call_model("basic.get", self.backend.topology.refresh)  # as for a consumer
+        if isinstance(found, BackendQueue) and not self.inner.closed:
+            self.call_model("basic.get", self.backend.kombu.check_backlog, found)
         got = self._with_queue("basic.get", queue, partial(super().get, queue, no_ack))
         self.flush("basic.get")  # send dead letters, acks and surplus leases
         return got
@@ -436,23 +442,23 @@ class RemoteChannel(MemoryChannel):
         that follows. Some backends redeliver in the order of requeueing, so all messages must be
         requeued together.
         """
-        remote = self.remote
-        if remote.vhost.broker.inherited_by_fork:
+        backend = self.backend
+        if backend.vhost.broker.inherited_by_fork:
             return []
-        remote.writes.defer_requeues(True)
+        backend.writes.defer_requeues(True)
         try:
             prefetched = super().cancel(tag)
-            remote.fetcher.interrupt()
-            remote.fetcher.wait_for_fetches()
+            backend.fetcher.interrupt()
+            backend.fetcher.wait_for_fetches()
         finally:
-            remote.writes.defer_requeues(bool(self.inner._unacked))
+            backend.writes.defer_requeues(bool(self.inner._unacked))
         self.flush("basic.cancel")
         self.call_model("basic.cancel", self._update_registration)
         return prefetched
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries in one backend call."""
-        if not self.remote.closed:
+        if not self.backend.closed:
             super().requeue_unseen(tags)
             self.flush("basic.nack")
 
@@ -464,14 +470,14 @@ class RemoteChannel(MemoryChannel):
         """
         lost = self._mark_expired_leases(tag, multiple)
         super().ack(tag, multiple)
-        remote = self.remote
-        if not remote.more_follows:
-            if not remote.leases.held or len(remote.leases.acks) >= self._ack_window:
+        backend = self.backend
+        if not backend.more_follows:
+            if not backend.leases.held or len(backend.leases.acks) >= self._ack_window:
                 self.flush("basic.ack")
-            elif len(remote.leases.acks) == 1:
-                remote.renewer.flush_soon()
-            remote.fetcher.on_settled()
-        if lost is not None or remote.leases.lost_acks:
+            elif len(backend.leases.acks) == 1:
+                backend.renewer.flush_soon()
+            backend.fetcher.on_settled()
+        if lost is not None or backend.leases.lost_acks:
             self._raise_if_lost(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
@@ -483,7 +489,7 @@ class RemoteChannel(MemoryChannel):
         lost = self._mark_expired_leases(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
-        self.remote.fetcher.on_settled()
+        self.backend.fetcher.on_settled()
         self._raise_if_lost(lost)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
@@ -495,13 +501,13 @@ class RemoteChannel(MemoryChannel):
         lost = self._mark_expired_leases(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
-        self.remote.fetcher.on_settled()
+        self.backend.fetcher.on_settled()
         self._raise_if_lost(lost)
 
     def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:
         """Return whether the cached topology can route the dead letters for these deliveries."""
         unacked = self.inner._unacked
-        with self.remote.lock:
+        with self.backend.lock:
             for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
                 entry = unacked.get(each)
                 if (
@@ -511,7 +517,7 @@ class RemoteChannel(MemoryChannel):
                     key, message = settings.dead_letter_routing_key, entry.message
                     key = message.routing_key if key is None else key
                     letter = Message(settings.dead_letter_exchange, key, message.properties, b"")
-                    if not self.remote.topology.routes(letter):
+                    if not self.backend.topology.routes(letter):
                         return False
         return True
 
@@ -523,7 +529,7 @@ class RemoteChannel(MemoryChannel):
                 [each for each in tags if self._mark_expired_leases(each, False)], default=None
             )
         entry = self.inner._unacked.get(tag)
-        if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
+        if isinstance(entry, BackendEntry) and (entry.lost or entry.deadline < time.monotonic()):
             entry.lost = True
             return tag
         return None
@@ -531,8 +537,8 @@ class RemoteChannel(MemoryChannel):
     def _raise_if_lost(self, lost: int | None) -> None:
         if lost is not None:
             raise exceptions.LeaseLost.expired(lost)
-        if self.remote.leases.lost_acks:
-            count = self.remote.leases.take_lost_acks()
+        if self.backend.leases.lost_acks:
+            count = self.backend.leases.take_lost_acks()
             text = (
                 f"{count} deliveries were acked after their leases had expired and will be "
                 "redelivered"
@@ -543,8 +549,8 @@ class RemoteChannel(MemoryChannel):
         """Close the channel and requeue its unacked messages immediately."""
         consumed = bool(self.inner.consumers)
         super().close()
-        if not self.remote.closed:
+        if not self.backend.closed:
             if consumed:
-                self.remote.fetcher.interrupt()
+                self.backend.fetcher.interrupt()
             self.flush("channel.close")
             self.call_model("channel.close", self._update_registration)

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from minibroker.model.message import Message
 
-from .queue import RemoteQueue
+from .queue import BackendQueue
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ class Coexistence:
     def poll(self, *, at_once: bool = False) -> None:
         """Check for Kombu's messages for this connection's consumers, if that is due."""
 
-    def check_backlog(self, queue: RemoteQueue) -> None:
+    def check_backlog(self, queue: BackendQueue) -> None:
         """Warn if Kombu has messages under a queue's name that this client cannot read."""
 
     # -- Declarations
@@ -69,14 +69,14 @@ class Coexistence:
     def unbind(self, exchange: str, key: str, queue: str) -> None:
         """Remove a binding that a Kombu program has made. Acquires the lock."""
 
-    def on_queue_added(self, queue: RemoteQueue) -> None:
+    def on_queue_added(self, queue: BackendQueue) -> None:
         """Prepare a queue that has entered the cached topology."""
 
-    def pop(self, name: str) -> RemoteQueue | None:
+    def pop(self, name: str) -> BackendQueue | None:
         """Forget a queue that has been deleted, and return its foreign object if it had one."""
         return None
 
-    def removal(self, queue: RemoteQueue) -> Removal:
+    def removal(self, queue: BackendQueue) -> Removal:
         """Return how much of an unused queue can be deleted without affecting Kombu's consumers."""
         return Removal.ALL
 

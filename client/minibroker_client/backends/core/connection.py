@@ -6,8 +6,8 @@ Each part imports only those above it in this list, which `make imports` checks:
 - `TopologyCache` decides when to reload the exchanges, queues and bindings.
 - `LeaseTable` takes and settles leases, which the `LeaseRenewer` thread renews.
 - `WriteBatch` collects and sends publishes, acks and requeues.
-- `FetchScheduler` leases messages for the consumers of each `RemoteQueue`.
-- `RemoteVHost` applies the topology, and reaches Kombu programs through its `Coexistence`.
+- `FetchScheduler` leases messages for the consumers of each `BackendQueue`.
+- `BackendVHost` applies the topology, and reaches Kombu programs through its `Coexistence`.
 - `QueueLifetime` deletes exclusive, `auto_delete` and `x-expires` queues.
 """
 
@@ -37,11 +37,11 @@ from .expiry import sweep
 from .fetch_scheduler import MIN_POLL_INTERVAL, FetchScheduler
 from .lease_table import LeaseTable
 from .lifetime import QueueLifetime
-from .queue import RemoteQueue
+from .queue import BackendQueue
 from .renewer import LeaseRenewer
 from .shared import wall_clock
 from .topology_cache import TopologyCache
-from .vhost import PROFILE, RemoteVHost
+from .vhost import PROFILE, BackendVHost
 from .write_batch import WriteBatch
 
 _inherited: list[Driver] = []
@@ -55,11 +55,11 @@ class BatchingChannel(Channel):
 
     __slots__ = ()
 
-    connection: RemoteConnection
+    connection: BackendConnection
 
     def _settle_group(self, entries: list[Entry], settlement: Settlement) -> None:
         queue = entries[0].queue
-        assert isinstance(queue, RemoteQueue)
+        assert isinstance(queue, BackendQueue)
         if settlement.requeue and queue.deleted and queue.may_keep_messages:
             self.connection.leases.schedule_requeue(entries)  # the model would ack them
         super()._settle_group(entries, settlement)
@@ -79,7 +79,7 @@ class BatchingChannel(Channel):
         return number
 
 
-class RemoteConnection(WaitableConnection):
+class BackendConnection(WaitableConnection):
     """A connection of the broker's model whose queues are stored in a backend. Thread-safe.
 
     Only one thread at a time may drain it. `coexistence` creates the collaborator for Kombu's
@@ -87,13 +87,13 @@ class RemoteConnection(WaitableConnection):
     """
 
     _channel_type = BatchingChannel
-    vhost: RemoteVHost
+    vhost: BackendVHost
 
     def __init__(
         self,
         driver: Driver,
         vhost: str,
-        coexistence: Callable[[RemoteVHost], Coexistence] | None = None,
+        coexistence: Callable[[BackendVHost], Coexistence] | None = None,
     ) -> None:
         self.driver = driver
         self.calls = DriverCalls(driver, self, self.on_backend_lost)
@@ -106,7 +106,7 @@ class RemoteConnection(WaitableConnection):
         # Not the broker's `SystemClock`, which skips time spent suspended: other clients read these
         # timestamps.
         model = BrokerModel(wall_clock, partial(secrets.token_urlsafe, 16), self.lock, PROFILE)
-        super().__init__(RemoteVHost(vhost, model, self.topology, self.writes))
+        super().__init__(BackendVHost(vhost, model, self.topology, self.writes))
         self.vhost.connections.add(self)
         self.lifetime = self.vhost.lifetime = QueueLifetime(self.vhost, self.renewer)
         if coexistence is not None:
@@ -157,7 +157,7 @@ class RemoteConnection(WaitableConnection):
             self.close(failure)
         return self._error or failure
 
-    def requeue_leases_of(self, lost: RemoteConnection) -> None:
+    def requeue_leases_of(self, lost: BackendConnection) -> None:
         """Requeue the messages that a lost connection had leased, without waiting for expiry."""
         self.topology.refresh(True)
         with self.lock:

@@ -19,10 +19,10 @@ from collections.abc import Iterable
 from minibroker.errors import AccessRefused, NotFound
 
 from ...remote.driver import SupportsExpiry
-from .queue import RemoteQueue
+from .queue import BackendQueue
 from .topology import DRAINING, marker_key
 from .topology_cache import TOPOLOGY_REFRESH_INTERVAL
-from .vhost import RemoteVHost
+from .vhost import BackendVHost
 
 MAX_SWEEP_BATCH = 50
 MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL = 0.05, 15.0
@@ -33,7 +33,7 @@ DRAINING_INTERVALS = 12
 """The longest pause between sweeps of an empty draining queue, in topology refresh intervals."""
 
 
-def sweep(queues: Iterable[RemoteQueue]) -> float:
+def sweep(queues: Iterable[BackendQueue]) -> float:
     """Sweep the queues that are due, and return the seconds until the next sweep.
 
     The result is at most `MAX_SWEEP_INTERVAL`.
@@ -48,7 +48,7 @@ def sweep(queues: Iterable[RemoteQueue]) -> float:
     return soonest - now
 
 
-def _sweep_queue(queue: RemoteQueue) -> float:
+def _sweep_queue(queue: BackendQueue) -> float:
     """Dead-letter the expired messages at the head, and return the seconds until the next sweep."""
     driver = queue.calls.driver
     try:
@@ -77,12 +77,12 @@ def _sweep_queue(queue: RemoteQueue) -> float:
     return pause
 
 
-def _is_draining(queue: RemoteQueue) -> bool:
-    assert isinstance(queue.vhost, RemoteVHost)
+def _is_draining(queue: BackendQueue) -> bool:
+    assert isinstance(queue.vhost, BackendVHost)
     return marker_key(DRAINING, queue.name) in queue.vhost.topology_entries
 
 
-def _expire_level(queue: RemoteQueue, driver: SupportsExpiry, level: str) -> int | None:
+def _expire_level(queue: BackendQueue, driver: SupportsExpiry, level: str) -> int | None:
     """Dead-letter the expired messages of a backend queue, and return the next expiry time."""
     calls, leases = queue.calls, queue.leases
     while True:
@@ -100,7 +100,7 @@ def _expire_level(queue: RemoteQueue, driver: SupportsExpiry, level: str) -> int
             return found.next_expiry
 
 
-def _expire_by_leasing(queue: RemoteQueue) -> list[int | None]:
+def _expire_by_leasing(queue: BackendQueue) -> list[int | None]:
     """Lease until a message is not expired, and return the expiry times of the requeued ones."""
     limit = 1
     while True:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from .queue import RemoteQueue
+from .queue import BackendQueue
 
 BRIEF_WAIT = 0.0009
 """The `wait` of a poll. With 0, drivers make extra requests to be exact for `basic.get`."""
@@ -37,12 +37,12 @@ class FetchPlan(NamedTuple):
     If `wanted` is empty, `wait` is the time until the next poll.
     """
 
-    wanted: dict[RemoteQueue, int]
+    wanted: dict[BackendQueue, int]
     wait: float
 
 
 def plan_fetch(
-    wanted: dict[RemoteQueue, int], saturated: Collection[RemoteQueue], wait: float, now: float
+    wanted: dict[BackendQueue, int], saturated: Collection[BackendQueue], wait: float, now: float
 ) -> FetchPlan:
     """Plan a fetch of at most `wait` seconds. Without a wait, it includes every queue."""
     if not wait or not wanted:
@@ -60,7 +60,7 @@ def plan_fetch(
 
 
 def record_fetch(
-    asked: Iterable[RemoteQueue], delivered: Collection[object], cost: float, now: float
+    asked: Iterable[BackendQueue], delivered: Collection[object], cost: float, now: float
 ) -> None:
     """Schedule the next poll of each queue that was empty. `cost` is the duration of the poll."""
     for queue in asked:
@@ -72,7 +72,7 @@ def record_fetch(
             queue.next_poll = now + min(max(interval, 4 * cost, BRIEF_WAIT), MAX_POLL_INTERVAL)
 
 
-def postpone_polls(asked: Iterable[RemoteQueue], cost: float, now: float) -> None:
+def postpone_polls(asked: Iterable[BackendQueue], cost: float, now: float) -> None:
     """Poll idle queues less often, because their turns have delayed a message by `cost` seconds."""
     earliest = now + min(cost / POLLING_SHARE, MAX_TURN_INTERVAL)
     for queue in asked:

@@ -23,9 +23,9 @@ from .fetch_plan import (
     record_fetch,
 )
 from .lease_table import LeaseTable
-from .queue import RemoteQueue, consumed_queues
+from .queue import BackendQueue, consumed_queues
 from .shared import group_by
-from .stored_queue import RemoteEntry
+from .stored_queue import BackendEntry
 from .write_batch import WriteBatch
 
 CLOSE_TIMEOUT = 2.0
@@ -144,7 +144,7 @@ class FetchScheduler:
         self._deliver(entries)
         return bool(entries)
 
-    def _demand(self) -> tuple[dict[RemoteQueue, int], list[RemoteQueue]]:
+    def _demand(self) -> tuple[dict[BackendQueue, int], list[BackendQueue]]:
         """Return the number of messages that local consumers can accept from each queue, and the
         queues that are waiting for credit from another thread.
         """
@@ -157,7 +157,7 @@ class FetchScheduler:
             return wanted, [queue for queue in demand if queue not in wanted]
         return wanted, []
 
-    def _deliver(self, entries: list[RemoteEntry]) -> None:
+    def _deliver(self, entries: list[BackendEntry]) -> None:
         """Deliver leased entries to consumers, and requeue them if no consumer is left."""
         with self._calls.lock:
             for queue, mine in group_by(entries, attrgetter("queue")).items():
@@ -237,15 +237,15 @@ class Turns:
 
     def __init__(self, leases: LeaseTable, driver: Driver) -> None:
         self._leases, self._can_wait_in_turn = leases, isinstance(driver, LeasesFromFirstQueue)
-        self.found_empty: set[RemoteQueue] = set()
+        self.found_empty: set[BackendQueue] = set()
         """The queues of the latest fetch, if it found nothing and no pause has followed it."""
 
     def lease(
-        self, wanted: Mapping[RemoteQueue, int], wait: float
-    ) -> tuple[list[RemoteEntry], list[RemoteQueue]]:
+        self, wanted: Mapping[BackendQueue, int], wait: float
+    ) -> tuple[list[BackendEntry], list[BackendQueue]]:
         """Lease from the next queue that has messages. Also return the queues that were asked."""
         queues = sorted(wanted, key=attrgetter("last_leased"))
-        entries: list[RemoteEntry] = []
+        entries: list[BackendEntry] = []
         if self._can_wait_in_turn:
             in_order = {queue: wanted[queue] for queue in queues}
             entries = self._leases.lease(in_order, wait, _lease_from_first)
@@ -262,6 +262,6 @@ class Turns:
 
 
 def _lease_from_first(
-    driver: LeasesFromFirstQueue, wanted: Mapping[RemoteQueue, int], wait: float
+    driver: LeasesFromFirstQueue, wanted: Mapping[BackendQueue, int], wait: float
 ) -> list[Leased]:
     return driver.lease_from_first([(queue.name, limit) for queue, limit in wanted.items()], wait)

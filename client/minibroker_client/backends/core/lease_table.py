@@ -18,7 +18,7 @@ from ...remote.driver import (
 from .calls import DriverCalls, Phase
 from .priority_levels import lease_by_levels
 from .renewer import LeaseRenewer
-from .stored_queue import RemoteEntry, StoredQueue
+from .stored_queue import BackendEntry, StoredQueue
 
 Queue = TypeVar("Queue", bound=StoredQueue)
 
@@ -29,7 +29,7 @@ class LeaseTable(QueueListener):
     def __init__(self, calls: DriverCalls, renewer: LeaseRenewer) -> None:
         self._calls, self._driver, self._connection = calls, calls.driver, calls.connection
         self._renewer = renewer
-        self.held: dict[int, RemoteEntry] = {}
+        self.held: dict[int, BackendEntry] = {}
         """The leased and unsettled entries, keyed by the `id()` of their lease."""
         self.abandoned: list[Leased] = []
         """The leases that were held when the connection to the backend was lost."""
@@ -39,7 +39,7 @@ class LeaseTable(QueueListener):
         """The leases that the next flush acks."""
         self.requeues: list[Leased] = []
         """The leases that the next flush requeues."""
-        self.batched_get: Callable[[Any], RemoteEntry | None] | None = None
+        self.batched_get: Callable[[Any], BackendEntry | None] | None = None
         """Serves a queue's `get` while a batch of such calls is active."""
         self.was_interrupted = False
         """Whether an exception interrupted `lease`, which may have left untracked leases behind."""
@@ -49,7 +49,7 @@ class LeaseTable(QueueListener):
         wanted: Mapping[Queue, int],
         wait: float,
         request: Callable[..., list[Leased]] = lease_by_levels,
-    ) -> list[RemoteEntry]:
+    ) -> list[BackendEntry]:
         """Lease messages as in `Driver.lease`, and return them as tracked entries."""
         calls, begun, thread = self._calls, time.monotonic(), threading.get_ident()
         calls.leasing_threads.append(thread)
@@ -70,10 +70,10 @@ class LeaseTable(QueueListener):
 
     def track(
         self, leased: list[Leased], wanted: Iterable[StoredQueue], deadline: float
-    ) -> list[RemoteEntry]:
+    ) -> list[BackendEntry]:
         """Create entries for new leases. Requeue messages that are not due or have no queue."""
         connection = self._connection
-        entries: list[RemoteEntry] = []
+        entries: list[BackendEntry] = []
         queues = {level: queue for queue in wanted for level in queue.levels}
         with self._calls.lock:
             if connection.closed:
@@ -86,7 +86,7 @@ class LeaseTable(QueueListener):
                 if each.due is not None and each.due > now:
                     self._calls.call(self._driver.nack, [each], each.due - now)
                 elif queue is not None and not queue.deleted and not connection.closed:
-                    entry = RemoteEntry(queue, each, deadline)
+                    entry = BackendEntry(queue, each, deadline)
                     self.held[id(each)] = entry
                     entries.append(entry)
                 else:
@@ -115,7 +115,7 @@ class LeaseTable(QueueListener):
     def schedule_requeue(self, entries: Iterable[Entry]) -> None:
         """Schedule entries to be requeued by the next flush."""
         for entry in entries:
-            assert isinstance(entry, RemoteEntry)
+            assert isinstance(entry, BackendEntry)
             if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
                 self.requeues.append(entry.lease)
 
@@ -127,7 +127,7 @@ class LeaseTable(QueueListener):
 
     def on_remove(self, entry: Entry) -> None:
         """Schedule an entry to be acked by the next flush."""
-        assert isinstance(entry, RemoteEntry)
+        assert isinstance(entry, BackendEntry)
         is_held = self.held.pop(id(entry.lease), None) is not None and not entry.lost
         if is_held and entry.queue.has_storage:
             self.acks.append(entry.lease)

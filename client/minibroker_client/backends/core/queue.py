@@ -19,7 +19,7 @@ from ...remote.driver import MAX_PREFETCH_BYTES, JobOutput, SupportsEmptyCheck, 
 from ...transport.base import UnknownCount
 from .dead_letters import PendingDeadLetter, with_cc_keys
 from .priority_levels import level_names
-from .stored_queue import RemoteEntry, StoredQueue
+from .stored_queue import BackendEntry, StoredQueue
 from .write_batch import WriteBatch
 
 MAX_PREFETCH_COUNT = 500
@@ -34,11 +34,11 @@ time for a longer queue, so that counting takes a constant share of it.
 class QueueUsage(Protocol):
     """The record of a queue's use that all clients share. `QueueLifetime` implements it."""
 
-    def touch(self, queue: RemoteQueue) -> None:
+    def touch(self, queue: BackendQueue) -> None:
         """Restart a queue's `x-expires` time."""
         ...
 
-    def release(self, queue: RemoteQueue) -> None:
+    def release(self, queue: BackendQueue) -> None:
         """Note that a queue's last local consumer has ended, or that the queue was deleted."""
         ...
 
@@ -47,8 +47,8 @@ class QueueUsage(Protocol):
         ...
 
 
-class RemoteConsumers(Consumers):
-    """The consumers of a remote queue.
+class BackendConsumers(Consumers):
+    """The consumers of a queue in a backend.
 
     The queue has no local view of its ready messages, so a paused consumer never loses its
     round-robin position for having missed one.
@@ -60,7 +60,7 @@ class RemoteConsumers(Consumers):
         pass
 
 
-class RemoteQueue(StoredQueue):
+class BackendQueue(StoredQueue):
     """A queue whose messages are stored in a backend."""
 
     kind: ClassVar[QueueKind] = "classic"
@@ -85,9 +85,9 @@ class RemoteQueue(StoredQueue):
         self.levels = level_names(
             declaration.name, declaration.arguments, self.calls.driver.features
         )
-        self.consumers = RemoteConsumers()
+        self.consumers = BackendConsumers()
         self.waiting = self.consumers.waiting
-        self.ready: deque[RemoteEntry] = deque()
+        self.ready: deque[BackendEntry] = deque()
         """Leased entries that have not been delivered to a consumer yet."""
         self._lease_batch_size = 1
         """The number of messages to lease at once. It starts at 1 and doubles while consumers keep
@@ -123,14 +123,14 @@ class RemoteQueue(StoredQueue):
 
     def drop(self, entry: Entry, reason: str) -> None:
         """Dead-letter an entry, and record its lease in case the backend rejects the letter."""
-        assert isinstance(entry, RemoteEntry)
+        assert isinstance(entry, BackendEntry)
         first = len(self.writes.puts)
         super().drop(entry, reason)
         if puts := [JobOutput(*each) for each in self.writes.puts[first:]]:
             self.writes.puts[first:] = puts
             self.writes.dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
 
-    def drop_if_overdue(self, entry: RemoteEntry) -> bool:
+    def drop_if_overdue(self, entry: BackendEntry) -> bool:
         """Dead-letter an entry that is expired or over the delivery limit; return `True` if so."""
         limit = self.settings.delivery_limit
         if entry.expires is not None and entry.expires <= self.vhost.now():
@@ -159,7 +159,7 @@ class RemoteQueue(StoredQueue):
             wanted += credit
         return min(wanted, batch_room)
 
-    def deliver_leased(self, entries: list[RemoteEntry]) -> None:
+    def deliver_leased(self, entries: list[BackendEntry]) -> None:
         """Deliver leased entries to the consumers, or requeue them if no consumer is left."""
         self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
         self.dispatch()
@@ -183,19 +183,19 @@ class RemoteQueue(StoredQueue):
         while self.ready and self.waiting:
             self.deliver(self.ready.popleft())
 
-    def get(self) -> RemoteEntry | None:
+    def get(self) -> BackendEntry | None:
         """Lease one message for `basic.get`, or return `None` if the queue is empty."""
         while (entry := self._take_one()) is not None:
             if not self.drop_if_overdue(entry):
                 return entry
         return None
 
-    def _take_one(self) -> RemoteEntry | None:
+    def _take_one(self) -> BackendEntry | None:
         if self.leases.batched_get is not None:
             return self.leases.batched_get(self)
         return next(iter(self.take(1)), None)
 
-    def take(self, limit: int) -> list[RemoteEntry]:
+    def take(self, limit: int) -> list[BackendEntry]:
         """Lease up to `limit` ready messages, without waiting."""
         self.writes.flush()
         leased = self.leases.lease({self: limit}, 0.0)
@@ -212,7 +212,7 @@ class RemoteQueue(StoredQueue):
 
     def original_message(self, entry: Entry) -> Message:
         """Return the message as published, without the delivery count header added on delivery."""
-        assert isinstance(entry, RemoteEntry)
+        assert isinstance(entry, BackendEntry)
         return with_cc_keys(entry.lease.message, self.vhost)
 
     def detach_consumer(self, consumer: Consumer) -> None:
@@ -300,7 +300,7 @@ class RemoteQueue(StoredQueue):
         Uses the count that the backend returned with the lease, if there is one. The result is 0
         if the backend could only count by downloading the messages.
         """
-        assert isinstance(entry, RemoteEntry)
+        assert isinstance(entry, BackendEntry)
         if entry.remaining is not None:
             return entry.remaining
         features = self.calls.driver.features
@@ -316,11 +316,11 @@ class RemoteQueue(StoredQueue):
         return count
 
 
-def consumed_queues(connection: Connection) -> list[RemoteQueue]:
+def consumed_queues(connection: Connection) -> list[BackendQueue]:
     """Return the queues that have a consumer on a connection. Requires the lock."""
     queues = {
         consumer.queue: None
         for channel in connection.channels
         for consumer in channel.consumers.values()
     }
-    return [queue for queue in queues if isinstance(queue, RemoteQueue)]
+    return [queue for queue in queues if isinstance(queue, BackendQueue)]

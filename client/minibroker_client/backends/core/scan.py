@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol, Self, runtime_checkable
 
 from ...remote.driver import MAX_PREFETCH_BYTES, MIB, Outgoing, PolledTopologyStore
-from .connection import RemoteConnection
-from .queue import RemoteQueue
-from .stored_queue import RemoteEntry, backend_queue_names
+from .connection import BackendConnection
+from .queue import BackendQueue
+from .stored_queue import BackendEntry, backend_queue_names
 
 BATCH_SIZE = 250
 FIRST_LEASE_SIZE = 10
@@ -32,7 +32,7 @@ class SupportsSizeRange(Protocol):
         ...
 
 
-def ready_range(queue: RemoteQueue) -> tuple[int, int]:
+def ready_range(queue: BackendQueue) -> tuple[int, int]:
     """Return the lowest and the highest possible number of ready messages in a queue.
 
     Raises `NotFound` or `AccessRefused` if the backend cannot count them.
@@ -52,14 +52,14 @@ class Scan:
     return to it. That count can be an estimate, so it does not limit the first batch.
     """
 
-    def __init__(self, remote: RemoteConnection, queue: RemoteQueue) -> None:
+    def __init__(self, backend: BackendConnection, queue: BackendQueue) -> None:
         self.queue = queue
-        self._remote = remote
+        self._backend = backend
         self._expected = ready_range(queue)[1]
-        self._features = self._remote.driver.features
+        self._features = self._backend.driver.features
         self._lease_size = FIRST_LEASE_SIZE
-        self._held: set[RemoteEntry] = set()
-        self._known_queues = backend_queue_names(self._remote.vhost)
+        self._held: set[BackendEntry] = set()
+        self._known_queues = backend_queue_names(self._backend.vhost)
         """The queues that have been in the topology. A Kombu program's queue may never be."""
         self.scanned = 0
 
@@ -67,7 +67,7 @@ class Scan:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if not self._remote.closed:
+        if not self._backend.closed:
             self._release()
 
     @property
@@ -90,13 +90,13 @@ class Scan:
         low, high = ready_range(self.queue)
         return max(low, high - self.held)
 
-    def next_batch(self, limit: int) -> list[RemoteEntry]:
+    def next_batch(self, limit: int) -> list[BackendEntry]:
         """Lease up to `limit` more messages. An empty list ends the scan."""
         if self._is_full():
             return []
         if self.scanned:
             limit = min(limit, self._expected - self.scanned)
-        batch: list[RemoteEntry] = []
+        batch: list[BackendEntry] = []
         while (room := min(limit, BATCH_SIZE) - len(batch)) > 0 and (more := self._lease(room)):
             batch += more
             # A FIFO queue withholds a group's next messages, so each further lease would wait.
@@ -105,7 +105,7 @@ class Scan:
         self.scanned += len(batch)
         return batch
 
-    def _lease(self, limit: int) -> list[RemoteEntry]:
+    def _lease(self, limit: int) -> list[BackendEntry]:
         limit = min(limit, self._lease_size, self._features.batch)
         leased = self.queue.take(limit)
         self._held.update(leased)
@@ -113,47 +113,47 @@ class Scan:
             self._lease_size = 1 + MAX_PREFETCH_BYTES * len(leased) // (_body_bytes(leased) + 1)
         return leased
 
-    def drop_if_overdue(self, entry: RemoteEntry) -> bool:
+    def drop_if_overdue(self, entry: BackendEntry) -> bool:
         """Dead-letter a message that is expired or over the delivery limit; return `True` if so."""
-        with self._remote.lock:
+        with self._backend.lock:
             is_overdue = self.queue.drop_if_overdue(entry)
         if is_overdue:
             self._held.remove(entry)
         return is_overdue
 
-    def move(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> dict[RemoteEntry, str]:
+    def move(self, copies: Mapping[BackendEntry, Sequence[Outgoing]]) -> dict[BackendEntry, str]:
         """Store the copies of each message, then ack the messages whose copies are all stored.
 
         Returns:
             The reason for each message that is still in the queue.
         """
-        remote = self._remote
+        backend = self._backend
         failures = self._store(copies) if copies else {}
         stored = [entry for entry in copies if entry not in failures]
         self._held.difference_update(stored)
-        with remote.lock:
+        with backend.lock:
             for entry in stored:
-                remote.leases.held.pop(id(entry.lease), None)
+                backend.leases.held.pop(id(entry.lease), None)
         leases = [entry.lease for entry in stored if not entry.lost]
-        expired = set(map(id, remote.calls.call(remote.driver.ack, leases) if leases else ()))
+        expired = set(map(id, backend.calls.call(backend.driver.ack, leases) if leases else ()))
         duplicate = "the lease expired during the move, so the message is in both queues"
         return failures | {
             entry: duplicate for entry in stored if entry.lost or id(entry.lease) in expired
         }
 
-    def _store(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> dict[RemoteEntry, str]:
+    def _store(self, copies: Mapping[BackendEntry, Sequence[Outgoing]]) -> dict[BackendEntry, str]:
         # Not through the write batch: after a topology change, it would route each message again
         # by its original exchange and routing key.
-        remote = self._remote
-        self._known_queues |= backend_queue_names(remote.vhost)
+        backend = self._backend
+        self._known_queues |= backend_queue_names(backend.vhost)
         puts = [(entry, each) for entry, group in copies.items() for each in group]
-        answer = remote.writes.store([each for _, each in puts])
+        answer = backend.writes.store([each for _, each in puts])
         # A backend may accept messages for a deleted queue. SQS, which limits topology reads, does
         # so only while it keeps the storage of a temporary queue.
-        is_polled = isinstance(remote.topology.store, PolledTopologyStore)
-        may_be_deleted = bool(remote.vhost.temporary or answer.deleted_queues)
-        remote.topology.refresh(force=not is_polled or may_be_deleted)
-        deleted = self._known_queues - backend_queue_names(remote.vhost)
+        is_polled = isinstance(backend.topology.store, PolledTopologyStore)
+        may_be_deleted = bool(backend.vhost.temporary or answer.deleted_queues)
+        backend.topology.refresh(force=not is_polled or may_be_deleted)
+        deleted = self._known_queues - backend_queue_names(backend.vhost)
         return {puts[each.place][0]: each.reason for each in answer.refused} | {
             entry: f"queue '{each.queue}' no longer exists"
             for entry, each in puts
@@ -167,13 +167,13 @@ class Scan:
         self.move(
             {each: [Outgoing(each.lease.queue, each.lease.message, each.expires)] for each in last}
         )
-        with self._remote.lock:
-            self._remote.leases.schedule_requeue(self._in_order())
-        self._remote.writes.flush()
+        with self._backend.lock:
+            self._backend.leases.schedule_requeue(self._in_order())
+        self._backend.writes.flush()
 
-    def _in_order(self) -> list[RemoteEntry]:
+    def _in_order(self) -> list[BackendEntry]:
         return sorted(self._held, key=lambda entry: entry.seq)
 
 
-def _body_bytes(entries: Sequence[RemoteEntry]) -> int:
+def _body_bytes(entries: Sequence[BackendEntry]) -> int:
     return sum(len(entry.message.body) for entry in entries)

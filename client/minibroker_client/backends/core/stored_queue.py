@@ -12,7 +12,7 @@ from ...remote.driver import Leased, Outgoing
 
 
 class StoredQueue(BaseQueue):
-    """The part of a `RemoteQueue` that writing and leasing require."""
+    """The part of a `BackendQueue` that writing and leasing require."""
 
     levels: list[str]
     """The backend queue names: one per priority level if priorities are emulated."""
@@ -30,7 +30,7 @@ class StoredQueue(BaseQueue):
         return Outgoing(level, message, expires, delay)
 
 
-class RemoteEntry(ExtendedEntry):
+class BackendEntry(ExtendedEntry):
     """The queue entry of a leased message."""
 
     __slots__ = ("deadline", "lease", "lost", "remaining")

@@ -13,8 +13,8 @@ from ...local.model_channel import to_client_error
 from ...local.model_connection import ModelConnection
 from ...transport.base import Address, Listener
 from .calls import NoRoom
-from .channel import RemoteChannel
-from .connection import RemoteConnection
+from .channel import BackendChannel
+from .connection import BackendConnection
 from .deadlines import TimedCalls, TimedReader
 from .fetch_plan import BRIEF_WAIT
 from .missing_queues import SupportsProvisioning
@@ -33,12 +33,12 @@ class QueueDoesNotFit(PreconditionFailed):
 class SupportsJobRequests(Protocol):
     """Optional interface for drivers that can list and change jobs without leasing them."""
 
-    def run_job_request(self, remote: RemoteConnection, request: JobRequest) -> JobResult:
+    def run_job_request(self, backend: BackendConnection, request: JobRequest) -> JobResult:
         """Carry out a request on the driver's connection, whose lock the caller holds."""
         ...
 
 
-class RemoteTransportConnection(ModelConnection):
+class BackendTransportConnection(ModelConnection):
     """A transport `Connection` to a backend.
 
     Only one thread at a time may drain it. Publishing is thread-safe.
@@ -46,23 +46,23 @@ class RemoteTransportConnection(ModelConnection):
 
     reader: TimedReader
 
-    def __init__(self, remote: RemoteConnection, address: Address) -> None:
-        super().__init__(remote, address, None)
-        self.remote = remote
-        self.reader = TimedReader(remote, self._dispatch, partial(self.handle_error, method=""))
-        self.timed_calls = TimedCalls(remote.calls)
+    def __init__(self, backend: BackendConnection, address: Address) -> None:
+        super().__init__(backend, address, None)
+        self.backend = backend
+        self.reader = TimedReader(backend, self._dispatch, partial(self.handle_error, method=""))
+        self.timed_calls = TimedCalls(backend.calls)
         self.ack_window = int(address.options.get("ack_window") or 0)
         """The number of acks that may be held briefly and sent as one batch."""
-        driver = remote.driver
+        driver = backend.driver
         self._provisioning = driver if isinstance(driver, SupportsProvisioning) else None
 
-    def channel(self, listener: Listener) -> RemoteChannel:
+    def channel(self, listener: Listener) -> BackendChannel:
         """Open a channel."""
         try:
             inner = self.inner.channel()
         except MiniBrokerError as error:
             raise self.handle_error(error, "channel.open") from error
-        channel = self._channels[inner] = RemoteChannel(
+        channel = self._channels[inner] = BackendChannel(
             self, inner, listener, self.timed_calls, self.ack_window
         )
         return channel
@@ -70,13 +70,13 @@ class RemoteTransportConnection(ModelConnection):
     @property
     def has_consumers(self) -> bool:
         """Whether any channel has a consumer."""
-        return self.remote.has_consumers
+        return self.backend.has_consumers
 
     def fetch(self, wait: float) -> None:
         """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
         try:
-            self.remote.writes.flush()
-            self.remote.fetcher.fetch(wait)
+            self.backend.writes.flush()
+            self.backend.fetcher.fetch(wait)
         except MiniBrokerError as error:
             raise self.handle_error(error, "") from error
 
@@ -95,24 +95,24 @@ class RemoteTransportConnection(ModelConnection):
 
     def is_provisioned(self, queue: str) -> bool:
         """Return whether an accessible queue exists in a backend that stores no declarations."""
-        remote, driver = self.remote, self._provisioning
+        backend, driver = self.backend, self._provisioning
         try:
-            with remote.lock:
-                if driver is None or not remote.topology.is_local:
+            with backend.lock:
+                if driver is None or not backend.topology.is_local:
                     return False
-                return bool(remote.calls.call(driver.find_queue, queue))
+                return bool(backend.calls.call(driver.find_queue, queue))
         except MiniBrokerError as error:
             raise self.handle_error(error, "queue.declare") from error
 
     def mark_optional(self, queue: str) -> None:
         """Let a full backend fail a queue's declaration with `QueueDoesNotFit`, not disconnect."""
-        self.remote.vhost.optional_keys.add(entity_key("q", queue))
+        self.backend.vhost.optional_keys.add(entity_key("q", queue))
 
     def mark_draining(self, queue: str) -> None:
         """Record that only earlier releases publish to a delay queue; see `expiry`."""
-        vhost, key = self.remote.vhost, marker_key(DRAINING, queue)
+        vhost, key = self.backend.vhost, marker_key(DRAINING, queue)
         try:
-            with self.remote.lock:
+            with self.backend.lock:
                 if vhost.queues.get(queue) in vhost.expiring and key not in vhost.topology_entries:
                     vhost.store_entry(key, "")
         except MiniBrokerError as error:
@@ -121,16 +121,16 @@ class RemoteTransportConnection(ModelConnection):
     @property
     def has_job_requests(self) -> bool:
         """Whether `run_job_request` is available."""
-        return isinstance(self.remote.driver, SupportsJobRequests)
+        return isinstance(self.backend.driver, SupportsJobRequests)
 
     def run_job_request(self, request: JobRequest) -> JobResult:
         """List or change jobs. A change is stored before this returns."""
-        remote = self.remote
-        assert isinstance(remote.driver, SupportsJobRequests)
+        backend = self.backend
+        assert isinstance(backend.driver, SupportsJobRequests)
         try:
-            with remote.lock:
-                remote.topology.refresh(force=True)
-                return remote.driver.run_job_request(remote, request)
+            with backend.lock:
+                backend.topology.refresh(force=True)
+                return backend.driver.run_job_request(backend, request)
         except MiniBrokerError as error:
             raise self.handle_error(error, "") from error
 
@@ -138,7 +138,7 @@ class RemoteTransportConnection(ModelConnection):
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """Convert a broker error to a client exception. If the backend was lost, report why."""
-        if self.remote.closed and (failure := self.remote.failure) is not None:
+        if self.backend.closed and (failure := self.backend.failure) is not None:
             return to_client_error(failure, method)
         converted = super().handle_error(error, method, channel)
         if isinstance(error, NoRoom) and isinstance(converted, PreconditionFailed):

@@ -34,7 +34,7 @@ from minibroker.wire.properties import X_DELAY, parse_delay
 from ...remote.driver import QueueInfo
 from .coexistence import Coexistence
 from .priority_levels import level_names
-from .queue import QueueUsage, RemoteQueue
+from .queue import BackendQueue, QueueUsage
 from .topology import (
     CONSUMED,
     DRAINING,
@@ -56,7 +56,7 @@ from .write_batch import WriteBatch
 
 PROFILE = replace(
     PROFILES["rabbitmq-4.2"],
-    name="remote",
+    name="backend",
     # A message's dead-letter history travels in its headers, so it is read from there.
     x_death_as_table=True,
     last_death_headers=False,
@@ -75,7 +75,7 @@ class Lifetime(QueueUsage, Protocol):
         ...
 
 
-class RemoteDelayedExchange(DelayedExchange):
+class BackendDelayedExchange(DelayedExchange):
     """A delayed exchange that routes immediately and lets the backend delay the message."""
 
     def hold(self, message: Message) -> bool:
@@ -86,7 +86,7 @@ class RemoteDelayedExchange(DelayedExchange):
         return True
 
 
-class RemoteVHost(VHost):
+class BackendVHost(VHost):
     """The exchanges, queues and bindings in a backend. Callers must hold the lock."""
 
     lifetime: Lifetime
@@ -104,11 +104,11 @@ class RemoteVHost(VHost):
         """For each name, the keys of the topology entries that refer to it."""
         self._dropped_exchanges: list[str] = []
         """Exchanges deleted locally whose topology entries have not been checked yet."""
-        self.expiring: set[RemoteQueue] = set()
+        self.expiring: set[BackendQueue] = set()
         """The queues that have both a message TTL and a dead-letter exchange."""
-        self.owned_by_others: dict[RemoteQueue, OtherConnection] = {}
+        self.owned_by_others: dict[BackendQueue, OtherConnection] = {}
         """The exclusive queues of other connections, with their owners."""
-        self.temporary: set[RemoteQueue] = set()
+        self.temporary: set[BackendQueue] = set()
         """The queues that `QueueLifetime` deletes when they are unused."""
         self.retired: set[str] = set()
         """The backend queues that have the marker `RETIRED`."""
@@ -284,7 +284,7 @@ class RemoteVHost(VHost):
         made = super().add_exchange(declaration)
         if not isinstance(made, DelayedExchange):
             return made
-        own = RemoteDelayedExchange(declaration, self, made.inner)
+        own = BackendDelayedExchange(declaration, self, made.inner)
         own.alternate = made.alternate
         self.exchanges[own.name] = own
         return own
@@ -345,7 +345,7 @@ class RemoteVHost(VHost):
 
     def restore_storage(self, name: str) -> None:
         """Recreate a declared queue in the backend, in case an operator has deleted it there."""
-        if isinstance(queue := self.queues.get(name), RemoteQueue):
+        if isinstance(queue := self.queues.get(name), BackendQueue):
             arguments = queue.declaration.arguments
             self._create_storage([QueueInfo(level, arguments) for level in queue.levels])
 
@@ -359,9 +359,9 @@ class RemoteVHost(VHost):
         settings: QueueSettings,
         owner: Connection | None,
         store: AbstractQueueStore | None,
-    ) -> RemoteQueue:
+    ) -> BackendQueue:
         """Create the local object that represents a backend queue."""
-        queue = RemoteQueue(declaration, settings, owner, self.writes, self.lifetime)
+        queue = BackendQueue(declaration, settings, owner, self.writes, self.lifetime)
         self.register_queue(queue)
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
             self.expiring.add(queue)
@@ -374,7 +374,7 @@ class RemoteVHost(VHost):
 
     def remove_queue(self, queue: BaseQueue) -> None:
         """Delete a queue, locally and in the backend."""
-        assert isinstance(queue, RemoteQueue)
+        assert isinstance(queue, BackendQueue)
         self.remove_declaration(queue)
         if self.local_only:
             queue.forget()
@@ -382,7 +382,7 @@ class RemoteVHost(VHost):
         for level in queue.levels:
             self.calls.call(self.driver.delete, level)
 
-    def remove_declaration(self, queue: RemoteQueue) -> None:
+    def remove_declaration(self, queue: BackendQueue) -> None:
         """Delete a queue and its bindings from the topology, but keep its storage."""
         super().remove_queue(queue)
         foreign = self.kombu.pop(queue.name)

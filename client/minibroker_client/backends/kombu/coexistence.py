@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ..core.coexistence import Removal
-from ..core.queue import RemoteQueue
+from ..core.queue import BackendQueue
 from ..core.topology import BindingEntry, parse_key
-from ..core.vhost import RemoteVHost
+from ..core.vhost import BackendVHost
 from .bindings import KombuTopology
 from .foreign_queues import ForeignQueues
 from .peers import KombuPeers
@@ -18,7 +18,7 @@ from .traffic import KombuTraffic
 class KombuCoexistence(ForeignQueues):
     """Adds Kombu's broadcasts, and the protection of Kombu's consumers, to its foreign queues."""
 
-    def __init__(self, peers: KombuPeers, vhost: RemoteVHost) -> None:
+    def __init__(self, peers: KombuPeers, vhost: BackendVHost) -> None:
         super().__init__(peers, vhost)
         self._traffic = KombuTraffic(self, vhost)
         if self.is_active:
@@ -28,11 +28,11 @@ class KombuCoexistence(ForeignQueues):
         """Check for Kombu's messages for this connection's consumers, if that is due."""
         self._traffic.poll(at_once=at_once)
 
-    def check_backlog(self, queue: RemoteQueue) -> None:
+    def check_backlog(self, queue: BackendQueue) -> None:
         """Warn if Kombu has messages under a queue's name. Checks each queue once a minute."""
         self._traffic.check_backlog(queue)
 
-    def on_queue_added(self, queue: RemoteQueue) -> None:
+    def on_queue_added(self, queue: BackendQueue) -> None:
         """Warn if a queue stores some of its messages where Kombu does not read them."""
         queue.may_keep_messages = queue.is_temporary and self.has_implicit_queues
         if self.uses_envelope and len(queue.levels) > 1:
@@ -41,7 +41,7 @@ class KombuCoexistence(ForeignQueues):
                 "receive its messages that have a priority above 0"
             )
 
-    def removal(self, queue: RemoteQueue) -> Removal:
+    def removal(self, queue: BackendQueue) -> Removal:
         """Return how much of an unused queue can be deleted without affecting Kombu's consumers."""
         entries = map(parse_key, self._vhost.keys_of_queue(queue.name))
         names = [each.source for each in entries if isinstance(each, BindingEntry)]

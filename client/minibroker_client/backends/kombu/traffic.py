@@ -17,8 +17,8 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 
 from ...remote.driver import DriverError, Outgoing, Put
-from ..core.queue import RemoteQueue, consumed_queues
-from ..core.vhost import RemoteVHost
+from ..core.queue import BackendQueue, consumed_queues
+from ..core.vhost import BackendVHost
 from .bindings import KombuBinding, KombuTopology
 from .envelope import ROUTED, decode_envelope, encode_envelope
 from .foreign_queues import BROADCAST, ForeignQueues
@@ -33,7 +33,7 @@ _ANY_MESSAGE = Message("", "", Properties(), b"")
 class KombuTraffic:
     """Exchanges broadcasts with Kombu programs, or detects their backlog. Thread-safe."""
 
-    def __init__(self, foreign: ForeignQueues, vhost: RemoteVHost) -> None:
+    def __init__(self, foreign: ForeignQueues, vhost: BackendVHost) -> None:
         self._foreign, self._peers = foreign, foreign.peers
         self._vhost, self._calls = vhost, vhost.calls
         self._next_poll = self._next_binding_check = 0.0
@@ -100,7 +100,7 @@ class KombuTraffic:
                 for queue in consumed_queues(self._calls.connection):
                     self.check_backlog(queue)
 
-    def check_backlog(self, queue: RemoteQueue) -> None:
+    def check_backlog(self, queue: BackendQueue) -> None:
         """Warn if Kombu has messages under a queue's name. Checks each queue once a minute."""
         now = time.monotonic()
         if self._peers.uses_envelope or queue.owner is not None or now < queue.next_backlog_check:

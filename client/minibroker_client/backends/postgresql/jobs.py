@@ -22,8 +22,8 @@ from minibroker.model.message import Message
 
 from ...remote.fields import message_from_fields
 from ...serialization import typed_json
-from ..core.connection import RemoteConnection
-from ..core.queue import RemoteQueue
+from ..core.connection import BackendConnection
+from ..core.queue import BackendQueue
 from . import job_statements
 from .database import Parameter, Row, array, escape
 from .statements import MAX_ID, encode_rows, parse_fields
@@ -50,9 +50,9 @@ class Request:
     """One job request on a connection. Callers must hold the lock."""
 
     def __init__(
-        self, remote: RemoteConnection, driver: PostgresDriver, request: JobRequest
+        self, backend: BackendConnection, driver: PostgresDriver, request: JobRequest
     ) -> None:
-        self._remote, self._driver, self._request = remote, driver, request
+        self._backend, self._driver, self._request = backend, driver, request
         self._values: dict[str, Parameter] = {
             "queue": escape(request.queue),
             "dead": escape(dead_queue(request.queue)),
@@ -63,7 +63,7 @@ class Request:
 
     def run(self) -> JobResult:
         """Carry out the request, if the connection may access the queue."""
-        check_access(self._remote, self._request)
+        check_access(self._backend, self._request)
         match self._request.operation:
             case "list":
                 return self._read_one() if self._request.message_id else self._read_page()
@@ -86,7 +86,7 @@ class Request:
         """Number the parameters that a statement uses, and pass them to a method of the driver."""
         names, values = list(dict.fromkeys(PARAMETER.findall(statement))), self._values | values
         numbered = PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", statement)
-        return self._remote.calls.call(run, numbered, *(values[each] for each in names))
+        return self._backend.calls.call(run, numbered, *(values[each] for each in names))
 
     # -- Reading
 
@@ -123,7 +123,7 @@ class Request:
         return PeekedMessage(
             row_id, state, message.exchange, message.routing_key, message.properties, body,
             len(body), redelivered=deliveries > (state == "running"), due_at=due_at,
-            due_in=due_at and due_at - self._remote.vhost.wall_clock(),
+            due_in=due_at and due_at - self._backend.vhost.wall_clock(),
         )  # fmt: skip
 
     def _message(self, fields: str | None, body: bytes) -> Message:
@@ -161,10 +161,10 @@ class Request:
 
     def _retry(self, job: _Match) -> int:
         request, driver = self._request, self._driver
-        planned = to_work_queue(self._remote.vhost, request.queue, self._message(job.fields, b""))
+        planned = to_work_queue(self._backend.vhost, request.queue, self._message(job.fields, b""))
         if isinstance(planned, str):
             raise PreconditionFailed(f"cannot retry job '{request.message_id}': {planned}")
         (queue,) = planned.queues
-        assert isinstance(queue, RemoteQueue)
+        assert isinstance(queue, BackendQueue)
         row, _ = encode_rows([queue.outgoing(planned.message, 0)], driver.max_priorities)
         return len(self._query(job_statements.RETRY, id=job.id, row=row, channel=driver.channel))

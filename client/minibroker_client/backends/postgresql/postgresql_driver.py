@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from minibroker.jobs.requests import JobRequest
     from minibroker.model.contents import JobResult
 
-    from ..core.connection import RemoteConnection
+    from ..core.connection import BackendConnection
 
 FEATURES = Features(
     priority=True,
@@ -89,11 +89,11 @@ class PostgresDriver:
         """Run and commit a statement on the driver's schema, and return its rows."""
         return self.database.run(self.schema.sql(statement), *parameters)
 
-    def run_job_request(self, remote: RemoteConnection, request: JobRequest) -> JobResult:
+    def run_job_request(self, backend: BackendConnection, request: JobRequest) -> JobResult:
         """List or change jobs. A change is committed before this returns."""
         from .jobs import Request  # noqa: PLC0415 -- loads the broker's operations on messages
 
-        return Request(remote, self, request).run()
+        return Request(backend, self, request).run()
 
     # -- Queues
 

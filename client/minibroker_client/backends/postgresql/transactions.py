@@ -13,10 +13,10 @@ from minibroker.errors import MiniBrokerError
 from minibroker.model.message import Message
 
 from ...exceptions import NotFound, PreconditionFailed
-from ..core.connection import RemoteConnection
-from ..core.queue import RemoteQueue
+from ..core.connection import BackendConnection
+from ..core.queue import BackendQueue
 from ..core.topology import entity_key
-from ..core.transport_connection import RemoteTransportConnection
+from ..core.transport_connection import BackendTransportConnection
 from . import statements
 from .caller_connections import CallerConnection
 from .database import escape
@@ -32,15 +32,15 @@ table would be the same in a copy of the database, and reading a missing table a
 class Target:
     """A declared queue, and the database that stores it. It never changes."""
 
-    def __init__(self, remote: RemoteConnection, queue: RemoteQueue) -> None:
+    def __init__(self, backend: BackendConnection, queue: BackendQueue) -> None:
         """Describe a queue. This queries the client's own connection, and requires its lock."""
-        driver = remote.driver
+        driver = backend.driver
         assert isinstance(driver, PostgresDriver)
         self._queue, self._schema, self._channel = queue, driver.schema, driver.channel
         self._max_priorities = {queue.name: driver.max_priorities.get(queue.name, 0)}
         key = entity_key("q", queue.name)
-        self._entry = {"digest": digest(key), "entry": escape(remote.vhost.topology_entries[key])}
-        [(name, self._identity)] = remote.calls.call(
+        self._entry = {"digest": digest(key), "entry": escape(backend.vhost.topology_entries[key])}
+        [(name, self._identity)] = backend.calls.call(
             driver.database.run, f"SELECT current_database()::text, {IDENTITY}"
         )
         self.database_name: str = name
@@ -82,14 +82,14 @@ class Target:
         return await connection.has_rows(self._schema.sql(statement), values | entry)
 
 
-def find_target(connection: RemoteTransportConnection, name: str) -> Target:
+def find_target(connection: BackendTransportConnection, name: str) -> Target:
     """Describe a queue as it is declared now. Raises `NotFound` if it does not exist."""
-    remote = connection.remote
+    backend = connection.backend
     try:
-        with remote.lock:
-            remote.topology.refresh(force=True)
-            if not isinstance(queue := remote.vhost.queues.get(name), RemoteQueue):
+        with backend.lock:
+            backend.topology.refresh(force=True)
+            if not isinstance(queue := backend.vhost.queues.get(name), BackendQueue):
                 raise NotFound(f"no queue {name!r}")
-            return Target(remote, queue)
+            return Target(backend, queue)
     except MiniBrokerError as error:
         raise connection.handle_error(error, "queue.declare") from error

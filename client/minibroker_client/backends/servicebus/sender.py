@@ -19,7 +19,7 @@ INVALID_MESSAGE_CONDITIONS = frozenset(
 """The errors for a message that a queue never accepts, such as one without a required session."""
 
 
-class Sender(Link):
+class SenderLink(Link):
     """A link that sends to one queue."""
 
     _detects_duplicates: bool | None = None

@@ -40,7 +40,7 @@ def clients(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, An
     late: Any = TransportClient(transport, address)
     other = TransportClient(transport, address)
     with closing(late.connection), closing(other.connection):
-        driver = late.connection.remote.driver
+        driver = late.connection.backend.driver
         driver.features = replace(driver.features, refresh=3600)
         for name in ("q", "kept"):
             late.channel.declare_queue(name)

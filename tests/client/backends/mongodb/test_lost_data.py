@@ -149,7 +149,7 @@ def test_messages_published_before_the_loss_is_detected_are_kept(
 ) -> None:
     publisher: Any = TransportClient(transport, address)
     with closing(publisher.connection):
-        driver = publisher.connection.remote.driver
+        driver = publisher.connection.backend.driver
         driver.features = replace(driver.features, refresh=3600)
         publisher.channel.declare_queue("q", exclusive=exclusive)
         topology_collection(driver).drop()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.backends.core.connection import RemoteConnection
+from minibroker_client.backends.core.connection import BackendConnection
 from minibroker_client.backends.nats import transport
 from minibroker_client.backends.nats.pulls import CONSUMER
 from minibroker_client.remote.driver import DriverError
@@ -274,7 +274,7 @@ def test_a_message_in_transit_during_close_is_requeued_immediately(
     driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
     declare(driver, "other")
-    connection, publisher = RemoteConnection(driver, "/"), open_driver()
+    connection, publisher = BackendConnection(driver, "/"), open_driver()
     thread, _ = lease_in_thread(driver, [("q", 1), ("other", 1)], 60)
     wait_for_pull(plain_client, driver)
     publisher.put([outgoing(b"ends the wait", "other")])
@@ -296,8 +296,8 @@ def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
         client.channel.consume(queue, client.deliveries.append)
     driver.put([outgoing(b"1")])
     client.drain_until(lambda: client.deliveries)
-    client.connection.remote.fetcher.fetch(0)  # a fetch blocks only once all queues are idle
-    thread = threading.Thread(target=client.connection.remote.fetcher.fetch, args=(60,))
+    client.connection.backend.fetcher.fetch(0)  # a fetch blocks only once all queues are idle
+    thread = threading.Thread(target=client.connection.backend.fetcher.fetch, args=(60,))
     thread.start()
     wait_for_pull(plain_client, driver)
     driver.put([outgoing(b"ends the wait", "other")])

@@ -13,7 +13,7 @@ from minibroker_client.backends.redis import master
 from minibroker_client.exceptions import ConnectionForced
 
 from ....cli.remote.conftest import Command
-from ..conformance import consume, declared, drain_until, remote_of
+from ..conformance import backend_of, consume, declared, drain_until
 from .cluster_proxy import ClusterProxy
 
 KOMBU = {"envelope": "kombu"}
@@ -46,7 +46,7 @@ def connect(proxy, name):
 
 def location(connection, queue):
     declared(connection, queue)
-    return remote_of(connection).driver.layouts[queue].keys[-1]
+    return backend_of(connection).driver.layouts[queue].keys[-1]
 
 
 @pytest.mark.sample(2)
@@ -119,7 +119,7 @@ def test_a_user_without_scripts_finds_the_same_keys(proxy, connect, name, forbid
         declared(connect(), "orders")
     proxy.forbidden = forbidden
     (publisher := connect()).connect()
-    assert remote_of(publisher).driver.prefix == f"{{{name}}}:single-slot"
+    assert backend_of(publisher).driver.prefix == f"{{{name}}}:single-slot"
 
 
 def test_a_single_server_is_recognized_in_one_round_trip(proxy, connect, monkeypatch):

@@ -8,7 +8,7 @@ from minibroker_client import Connection, aio
 from minibroker_client.exceptions import MessageReturned
 
 from ....support.waiting import TIMEOUT
-from ..conformance import remote_of
+from ..conformance import backend_of
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_a_message_that_reaches_a_new_queue_is_not_returned(connection, other):
 def test_a_message_that_was_stored_before_the_deletion_is_not_returned(
     connection, other, monkeypatch
 ):
-    topology = remote_of(connection).driver.topology
+    topology = backend_of(connection).driver.topology
     catch_up = topology.catch_up
 
     def delete_first():

@@ -56,7 +56,7 @@ class TestOnSQS(KombuContract):
 
     def test_a_new_queue_uses_kombus_visibility_timeout(self, peers: Peers) -> None:
         client: Any = peers.connect(lease=2)
-        driver = client.connection.remote.driver
+        driver = client.connection.backend.driver
         url = driver.urls[peers.queue]
         asked = {"QueueUrl": url, "AttributeNames": ["VisibilityTimeout"]}
         found = driver.client.get_queue_attributes(**asked)["Attributes"]

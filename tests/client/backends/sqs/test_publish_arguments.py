@@ -78,7 +78,7 @@ def test_a_delay_of_zero_overrides_the_queues_default(address, url, sent):
 
 def test_any_backend_applies_the_delay_before_the_ttl(client):
     headers = Producer(None).prepare("job", delay_seconds=60).properties["headers"]
-    before = client.remote.vhost.now()
+    before = client.backend.vhost.now()
     client.publish("q", b"", headers=headers, expiration="500")
     delayed = client.driver.backend.queues["q"][0].outgoing
     assert (delayed.delay, delayed.message.headers) == (60_000, {})

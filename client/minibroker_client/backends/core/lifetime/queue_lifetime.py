@@ -10,10 +10,10 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from ....remote.driver import DriverError
 from ....transport.base import SHARED_BUFFER
 from ..calls import Phase
-from ..queue import RemoteQueue
+from ..queue import BackendQueue
 from ..renewer import LeaseRenewer
 from ..topology import CONSUMED, entity_key, marker_key
-from ..vhost import RemoteVHost
+from ..vhost import BackendVHost
 from .exclusive import ExclusiveQueues
 from .registration import Registration, queue_digest
 from .retired_storage import RetiredStorage
@@ -26,7 +26,7 @@ class QueueLifetime:
     Callers must hold the lock, unless a method states otherwise.
     """
 
-    def __init__(self, vhost: RemoteVHost, renewer: LeaseRenewer) -> None:
+    def __init__(self, vhost: BackendVHost, renewer: LeaseRenewer) -> None:
         self._vhost, self._calls = vhost, vhost.calls
         self.registration = Registration(vhost.calls, renewer)
         self._storage = RetiredStorage(vhost, self.registration)
@@ -72,18 +72,18 @@ class QueueLifetime:
 
     # -- Using
 
-    def touch(self, queue: RemoteQueue) -> None:
+    def touch(self, queue: BackendQueue) -> None:
         """Restart a queue's `x-expires` time."""
         self._temporary.touch(queue)
 
-    def acquire(self, queue: RemoteQueue) -> None:
+    def acquire(self, queue: BackendQueue) -> None:
         """Show other clients that this connection uses a queue, until its last consumer ends."""
         if queue.is_temporary:
             self._temporary.acquire(queue)
         else:
             self.registration.add_consumer(queue.name)
 
-    def release(self, queue: RemoteQueue) -> None:
+    def release(self, queue: BackendQueue) -> None:
         """Note that a queue's last local consumer has ended, or that the queue was deleted."""
         if not queue.deleted and queue.declaration.auto_delete and queue.owner is not None:
             self._temporary.delete(queue)

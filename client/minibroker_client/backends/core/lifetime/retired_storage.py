@@ -14,10 +14,10 @@ from contextlib import suppress
 from minibroker.model.channel import SERVER_NAMED_PREFIX
 
 from ....remote.driver import QueueMissing, SupportsForget
-from ..queue import RemoteQueue
+from ..queue import BackendQueue
 from ..stored_queue import backend_queue_names
 from ..topology import RETIRED, marker_key
-from ..vhost import RemoteVHost
+from ..vhost import BackendVHost
 from .registration import Registration, queue_record_id
 
 
@@ -27,12 +27,12 @@ class RetiredStorage:
     The methods raise `DriverError`.
     """
 
-    def __init__(self, vhost: RemoteVHost, registration: Registration) -> None:
+    def __init__(self, vhost: BackendVHost, registration: Registration) -> None:
         self._vhost, self._registration, self._driver = vhost, registration, vhost.driver
         self._exclusive: set[str] = set()
         """The retired storage of this connection's exclusive queues, which `close` deletes."""
 
-    def retire(self, queue: RemoteQueue) -> None:
+    def retire(self, queue: BackendQueue) -> None:
         """Delete the storage of a queue that has left the topology, now or later."""
         topology, delay = self._vhost.topology, self._driver.features.recreation_delay
         may_return = not (
