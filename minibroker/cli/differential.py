@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from ..broker.broker import Broker
-from ..common.userfiles import expand_home, read_text
+from ..common.userfiles import expand_home, parse_json_file, read_bytes
 from ..testing.differential.comparison import (
     BROKEN,
     DIFFERENT,
@@ -101,7 +101,7 @@ def _programs(options: argparse.Namespace) -> Iterator[Program]:
     path = Path(options.replay)
     for file in sorted(path.glob("*.json")) if path.is_dir() else [path]:
         try:
-            saved = json.loads(read_text(file))
+            saved = parse_json_file(read_bytes(file))
             is_difference = isinstance(saved, dict) and "program" in saved
             yield Program.from_json(saved["program"] if is_difference else saved)
         except ValueError as error:

@@ -92,6 +92,8 @@ def read_plugins(file: Path) -> set[str]:
         return set(plugin_names(read_text(file)))
     except FileNotFoundError:
         return set(DEFAULT_PLUGINS)
+    except ValueError as error:
+        raise ValueError(f"{file}: {error}") from None
 
 
 def write_plugins(file: Path, plugins: Iterable[str]) -> None:

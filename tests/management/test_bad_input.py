@@ -126,12 +126,15 @@ def test_json_that_cannot_be_stored_is_rejected(node, value, reason):
     assert reason in strict_json(response.body)["reason"]
 
 
-def test_values_inside_strings_are_not_counted():
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-32-be"])
+def test_values_inside_strings_are_not_counted(encoding):
     document = json.dumps([{"a": "\\", "b": '"'}] * 100)
-    ensure_few_values(json.dumps({"payload": document, "more": document + "\\"}), 5)
-    for text in (document, json.dumps(["\\", *[0] * 100, "\\"]), json.dumps([","] * 100)):
+    few = json.dumps({"payload": document, "more": document + "\\"})
+    ensure_few_values(few.encode(encoding), 5)
+    bullets = f'["•", {"0, " * 100}"•"]'  # in UTF-16, a bullet contains the byte of a quote
+    for text in (document, json.dumps(["\\", *[0] * 100, "\\"]), json.dumps([","] * 100), bullets):
         with pytest.raises(ValueError, match="more than 50 values"):
-            ensure_few_values(text, 50)
+            ensure_few_values(text.encode(encoding), 50)
 
 
 @pytest.mark.parametrize(

@@ -310,18 +310,8 @@ def test_an_error_is_reported_with_its_location(
 TEXT = '{"users": [{"name": "ä//b"}]}'
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        TEXT,
-        TEXT.encode(),
-        TEXT.encode("utf-8-sig"),
-        TEXT.encode("utf-16"),
-        TEXT.encode("utf-16-le"),
-        '\ufeff{\r\n  // who\r\n  "users": [{"name": "ä//b"}, /* no\nmore */ ], # ,]\r\n}',
-    ],
-)
-def test_hand_written_files_are_parsed_leniently(data: str | bytes) -> None:
+@pytest.mark.parametrize("data", [TEXT, *map(TEXT.encode, ["utf-8", "utf-8-sig", "utf-16"])])
+def test_definitions_are_parsed_from_text_or_bytes(data: str | bytes) -> None:
     assert read_definitions(data) == {"users": [{"name": "ä//b"}]}
 
 
@@ -329,7 +319,6 @@ def test_hand_written_files_are_parsed_leniently(data: str | bytes) -> None:
     ("data", "expected"),
     [
         ('{\n  "users": [}', "line 2, column 13"),
-        ('{ // x\n  "users": [}', "line 2, column 13"),
         ("[]", "definitions must be a JSON object"),
         (b'{"users": "\xe4"}', "save the file as UTF-8"),
         ("[" * 100_000, "invalid JSON"),

@@ -73,20 +73,7 @@ def test_a_value_that_json_does_not_allow_is_rejected_with_its_path(value):
 @pytest.mark.parametrize("depth", [200, 100_000])
 def test_deep_nesting_is_rejected(depth):
     with pytest.raises(DefinitionsError, match="nested more than 128 deep"):
-        read_definitions(f'{{"a": {"[" * depth}{"]" * depth}}}')
-
-
-@pytest.mark.sample(2)
-@pytest.mark.integration
-@pytest.mark.parametrize("piece", ["/* ", '"\\', '\\"', ", ", " ", "#", "/*/ /"])
-def test_unclosed_comments_and_strings_are_scanned_once(piece):
-    with pytest.raises(DefinitionsError, match="line 1, column"):
-        read_definitions("{," + piece * 500_000)
-
-
-def test_an_unclosed_comment_is_reported_where_it_starts():
-    with pytest.raises(DefinitionsError, match="line 2, column 2: Unterminated comment"):
-        read_definitions("{}\n /* the end")
+        read_definitions(f'{{"a": {"[" * depth}{"]" * depth}}}'.encode("utf-16"))
 
 
 @pytest.mark.parametrize("component", ["vhost-metadata", "queue-expiry"])

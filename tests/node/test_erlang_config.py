@@ -189,10 +189,9 @@ def test_the_classic_file_replaces_the_other_two_but_not_conf_d(read, tmp_path):
     assert read({}, config="rabbitmq.config")["heartbeat"] == 1
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_the_encoding_and_line_endings_make_no_difference(read, tmp_path, encoding):
+def test_byte_order_mark_and_line_endings_make_no_difference(read, tmp_path):
     text = '% a comment\n[{rabbit,\n[{default_vhost, <<"é"/utf8>>}]}].\n'
-    (tmp_path / "rabbitmq.config").write_text(text, encoding=encoding, newline="\r\n")
+    (tmp_path / "rabbitmq.config").write_text(text, encoding="utf-8-sig", newline="\r\n")
     assert read({})["vhost"] == ["é"]
 
 

@@ -247,12 +247,18 @@ def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
-def test_a_file_saved_on_windows_is_read(tmp_path: Path, encoding: str) -> None:
+def test_a_file_saved_on_windows_is_read(tmp_path: Path) -> None:
     file = tmp_path / "broker.toml"
-    file.write_bytes("port = 7\r\nvhost = ['gr\u00f6\u00dfe']\r\n".encode(encoding))
+    file.write_bytes("port = 7\r\nvhost = ['gr\u00f6\u00dfe']\r\n".encode("utf-8-sig"))
     values = collected({"config": str(file)})
     assert (values["amqp"][0][1], values["vhost"]) == (7, ["gr\u00f6\u00dfe"])
+
+
+@pytest.mark.parametrize("name", ["broker.toml", "rabbitmq.conf", "rabbitmq.config"])
+def test_a_file_in_utf_16_is_rejected_with_its_name(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text("\n", encoding="utf-16-le")
+    with pytest.raises(OptionError, match=f"{name}.*UTF-16.*save it as plain UTF-8"):
+        collected({"config": str(tmp_path / name)})
 
 
 def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

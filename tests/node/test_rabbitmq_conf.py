@@ -147,9 +147,7 @@ def test_a_tls_listener_can_accompany_or_replace_the_plain_one(tmp_path: Path) -
 
 def test_a_directory_is_read_in_rabbitmqs_order_and_the_last_value_wins(tmp_path: Path) -> None:
     (tmp_path / "conf.d").mkdir()
-    (tmp_path / "rabbitmq.conf").write_bytes(
-        "heartbeat = 1\r\nframe_max = 9000\r\n".encode("utf-16")
-    )
+    (tmp_path / "rabbitmq.conf").write_bytes(b"heartbeat = 1\r\nframe_max = 9000\r\n")
     (tmp_path / "conf.d" / "20-b.conf").write_text("heartbeat = 3")
     (tmp_path / "conf.d" / "10-a.conf").write_text("heartbeat = 2")
     values = collect_settings({"config": str(tmp_path)}, {})
@@ -236,11 +234,10 @@ def test_a_key_can_contain_an_escaped_dot(tmp_path):
     assert "a.b" in read(tmp_path, r"loopback_users.a\.b = true")["loopback-users"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-def test_the_encoding_and_line_endings_make_no_difference(tmp_path, encoding, newline):
+def test_byte_order_mark_and_line_endings_make_no_difference(tmp_path, newline):
     expected = read(tmp_path, LOCAL)
-    (tmp_path / "rabbitmq.conf").write_text(LOCAL, encoding=encoding, newline=newline)
+    (tmp_path / "rabbitmq.conf").write_text(LOCAL, encoding="utf-8-sig", newline=newline)
     assert collect_settings({"config": str(tmp_path)}, {}) == expected
 
 

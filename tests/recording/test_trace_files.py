@@ -158,10 +158,10 @@ def test_a_trace_may_have_been_saved_by_an_editor(path: Path) -> None:
     assert list(read_trace(path)) == SAMPLES
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
 def test_trace_in_another_encoding_is_rejected_with_a_hint(path: Path, encoding: str) -> None:
     path.write_bytes(HEADER.line().decode().encode(encoding))
-    with pytest.raises(TraceError, match="in UTF-8"):
+    with pytest.raises(TraceError, match="save it as plain UTF-8"):
         read_trace(path)
 
 

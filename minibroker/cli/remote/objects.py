@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from ...admin.api import VHOST_SCOPED, Api, NotFound, RequestRejected
 from ...common.advice import list_choices
 from ...common.safe_text import printable
+from ...common.userfiles import read_password
 from .text import print_warnings
 
 
@@ -56,7 +57,7 @@ def _user(options: Namespace) -> dict[str, Any]:
     password = options.password
     if password is None:  # other users of the machine can see the command line
         is_terminal = sys.stdin.isatty()
-        password = getpass.getpass() if is_terminal else sys.stdin.readline().strip("\ufeff\r\n")
+        password = getpass.getpass() if is_terminal else read_password(sys.stdin.buffer)
     if not password:
         raise ValueError("a password is required; pass it with --password or on standard input")
     return {"password": password, "tags": options.tags}

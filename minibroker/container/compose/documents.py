@@ -11,6 +11,7 @@ from typing import Any
 
 import yaml
 
+from ...common.userfiles import utf8_text
 from ...node.option_error import OptionError
 from .source import Source
 from .text_files import shown
@@ -29,13 +30,11 @@ class Replacement:
 
 def read_documents(source: Source) -> list[dict[str, Any]]:
     """Return the documents in a file. Raises `OptionError`, which never quotes the content."""
-    path, text = source.file, source.read()
+    path, data = source.file, source.read_bytes()
     try:
-        documents = [each for each in _Builder(text, source).documents() if each is not None]
+        documents = [each for each in _Builder(data, source).documents() if each is not None]
     except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        place = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        raise OptionError(f"{shown(path)}: invalid YAML{place}") from None
+        raise OptionError(f"{shown(path)}: {_cause(error, data)}") from None
     except ValueError as error:
         raise OptionError(f"{shown(path)}: {error}") from None
     if not all(isinstance(each, dict) for each in documents):
@@ -43,9 +42,32 @@ def read_documents(source: Source) -> list[dict[str, Any]]:
     return documents
 
 
+def _cause(error: yaml.YAMLError, data: bytes) -> str:
+    try:
+        text: str = yaml.reader.Reader(data).prefix(len(data))
+    except yaml.reader.ReaderError:
+        return _unreadable_cause(data)
+    mark = getattr(error, "problem_mark", None)
+    if mark is None:
+        return "invalid YAML"
+    cause = f"invalid YAML at line {mark.line + 1}, column {mark.column + 1}"
+    rest = "".join(text.removeprefix("\ufeff").splitlines(keepends=True)[mark.line :])
+    if rest.startswith("\t", mark.column):  # libyaml's own message does not always name the tab
+        return f"{cause}: YAML does not allow a tab here; replace it with spaces"
+    return cause
+
+
+def _unreadable_cause(data: bytes) -> str:
+    try:
+        utf8_text(data)
+    except ValueError as error:
+        return str(error)
+    return "invalid YAML: the file contains a control character; remove it"
+
+
 class _Builder:
-    def __init__(self, text: str, source: Source) -> None:
-        self._events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    def __init__(self, data: bytes, source: Source) -> None:
+        self._events = yaml.parse(data, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
         self._anchors: dict[str, tuple[Any, int, int]] = {}
         """Each anchor's value, with its number of values and characters."""
         self._source = source

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ...common.userfiles import expand_home
+from ...common.userfiles import expand_home, utf8_text
+from ...node.option_error import OptionError
 from .text_files import read_file, shown
 
 MAX_VALUES, MAX_TEXT = 2_000_000, 128 << 20
@@ -54,8 +55,18 @@ class Source:
 
     def read(self) -> str:
         """Return the text of the file. Raises `OptionError` or `ProjectTooLarge`."""
+        data = self.read_bytes()
+        try:
+            return utf8_text(data)
+        except ValueError as error:
+            raise OptionError(f"{shown(self.file)}: {error}") from None
+
+    def read_bytes(self) -> bytes:
+        """Return the content of the file. Raises `OptionError` or `ProjectTooLarge`."""
         self.budget.files.add(self.file)
-        return self.counted(read_file(self.file))
+        data = read_file(self.file)
+        self.count(1, len(data))
+        return data
 
     def counted(self, text: str) -> str:
         """Count a text as one value, and return it. Raises `ProjectTooLarge`."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...common.userfiles import read_text
+from ...common.userfiles import read_bytes
 from ...node.option_error import OptionError
 
 MAX_LENGTH = 1 << 20
-"""Maximum number of characters in a file."""
+"""Maximum size of a file, in bytes."""
 
 
 def shown(path: Path) -> str:
@@ -16,14 +16,14 @@ def shown(path: Path) -> str:
     return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
-def read_file(path: Path) -> str:
-    """Return the text of a file. Raises `OptionError`."""
+def read_file(path: Path) -> bytes:
+    """Return the content of a file. Raises `OptionError`."""
     try:
-        text = read_text(path)
+        data = read_bytes(path)
     except OSError as error:
         raise OptionError(f"{shown(path)} cannot be read: {error.strerror}") from None
     except ValueError as error:
         raise OptionError(f"{shown(path)}: {error}") from None
-    if len(text) > MAX_LENGTH:
+    if len(data) > MAX_LENGTH:
         raise OptionError(f"{shown(path)} is larger than the limit of {MAX_LENGTH >> 20} MiB")
-    return text
+    return data

@@ -11,6 +11,7 @@ from collections.abc import Container, Mapping
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from ...common.userfiles import read_text
 from ...node.container_view import ContainerView
 from .notices import warn
 
@@ -140,8 +141,12 @@ def _read_file(chosen: Mapping[str, str]) -> dict[str, str]:
     path = chosen.get("config", str(Path(home, ".rabbitmqadmin.conf")))
     section, parser = chosen.get("node", "default"), configparser.RawConfigParser()
     try:
-        if not parser.read(path, encoding="utf-8-sig") and "config" in chosen:
-            raise UsageError(f"Could not read config file '{path}'")
+        parser.read_string(read_text(path))
+    except OSError:
+        if "config" in chosen:
+            raise UsageError(f"Could not read config file '{path}'") from None
+    except ValueError as error:
+        raise UsageError(f"Could not read config file '{path}': {error}") from None
     except configparser.Error:  # its message may quote a password
         raise UsageError(f"'{path}' must have [sections] with unique 'key = value' lines") from None
     if not parser.has_section(section):

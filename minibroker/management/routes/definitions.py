@@ -41,7 +41,7 @@ def _export(request: ApiRequest) -> object:
 def _import(request: ApiRequest, dry_run: bool = False) -> object:
     """Import definitions. As in RabbitMQ, the response is empty, unless `changes=true` is set."""
     content = _file(request)
-    ensure_few_values(content.decode("latin-1"), MAX_VALUES)  # counts only ASCII punctuation
+    ensure_few_values(content, MAX_VALUES)
     definitions = read_definitions(content)
     # Keep `guest`, so that a client that imports as `guest` can still log in afterwards.
     changes = import_definitions(

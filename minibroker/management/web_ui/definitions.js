@@ -40,10 +40,13 @@ function describeList(name, items) {
 async function importFile(page, file) {
   if (!file) return;
   let found;
+  let text = "";
   try {
-    found = JSON.parse(await file.text());
+    text = await file.text();
+    found = JSON.parse(text);
   } catch (error) {
-    page.notify(`${file.name} is not valid JSON: ${error.message}`, "bad");
+    const cause = text.includes("\0") ? "it may be UTF-16 or compressed. Save it as plain UTF-8." : error.message;
+    page.notify(`${file.name} is not valid JSON: ${cause}`, "bad");
     return;
   }
   const parts = LISTS.filter((name) => found?.[name]?.length).map((name) => describeList(name, found[name]));

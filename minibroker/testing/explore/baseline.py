@@ -10,6 +10,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from ...common.userfiles import parse_json_file
 from .findings import COMMAND, GENERATED_NAME, UNPROVEN, Finding
 from .proof import proof_key, proven_in
 
@@ -40,7 +41,7 @@ class Baseline:
         self.path, self._root = path, root
         try:
             data = path.read_bytes() if path.exists() else b""
-            items = json.loads(data)["findings"] if data.strip() else []
+            items = parse_json_file(data)["findings"] if data.strip() else []
             self.entries = [Accepted(it["cause"], it["subject"], dict(it["tests"])) for it in items]
         except (OSError, ValueError, TypeError, KeyError) as error:
             reason = f"the key {error} is missing" if isinstance(error, KeyError) else error

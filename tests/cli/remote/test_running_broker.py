@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from io import StringIO
+from io import BytesIO, TextIOWrapper
 from typing import TYPE_CHECKING
 
 import pytest
@@ -287,7 +287,7 @@ def test_a_body_has_the_bytes_of_the_command_line(cli: Command) -> None:
 @pytest.mark.integration
 @pytest.mark.parametrize("line", ["pw", "pw\r\n", "\ufeffpw\r\n"])
 def test_a_password_is_a_line_of_standard_input(cli, broker, monkeypatch, line):
-    monkeypatch.setattr(sys, "stdin", StringIO(line))
+    monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(line.encode())))
     cli("declare", "user", "ann")
     assert broker.users.verify("ann", b"pw")
 

@@ -86,11 +86,10 @@ def test_a_link_can_be_created_from_a_table() -> None:
     assert link_from_table(table).source == "memory://a"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_saved_on_windows_can_be_read(tmp_path: Path, encoding: str) -> None:
+def test_a_file_saved_on_windows_can_be_read(tmp_path: Path) -> None:
     file = tmp_path / "links.toml"
     text = '[[link]]\nfrom = "memory://a"\nqueue = "größe"\nto = "memory://b"\nexchange = ""\n'
-    file.write_bytes(text.replace("\n", "\r\n").encode(encoding))
+    file.write_bytes(text.replace("\n", "\r\n").encode("utf-8-sig"))
     assert read_links(file)[0].queue == "größe"
 
 

@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+from minibroker.node.option_error import OptionError
+
 BASE = "services:\n  mq:\n    image: rabbitmq\n    environment: {A: base, B: base}\n"
 
 
@@ -27,9 +29,29 @@ def test_compose_file_in_dot_env_names_the_files(project):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_windows_encodings_and_line_ends_are_read(project, encoding):
-    files = {"compose.yaml": BASE.replace("base", "$X"), ".env": "X=é\n"}
-    project.write({x: text.replace("\n", "\r\n").encode(encoding) for x, text in files.items()})
+    text = BASE.replace("base", "$X").replace("\n", "\r\n")
+    project.write({"compose.yaml": text.encode(encoding), ".env": "X=é\r\n".encode("utf-8-sig")})
     assert project.variables() == {"A": "é", "B": "é"}
+
+
+@pytest.mark.parametrize(
+    ("name", "data", "cause"),
+    [
+        ("compose.yaml", b"services:\n  mq:\n\timage: x", "line 3, column 1: .* a tab"),
+        ("compose.yaml", "é:\r\n  b: é\r\n\tc: x".encode("utf-16"), "line 3, column 1: .* a tab"),
+        ("compose.yaml", "\ta: x".encode("utf-8-sig"), "a tab"),
+        ("compose.yaml", b"a: '\t'\nb: ]", "line 2, column 4$"),
+        ("compose.yaml", b"a: 1\nb: \xe4\n", "line 2 is not valid UTF-8"),
+        ("compose.yaml", BASE.encode("utf-16-le"), "UTF-16"),
+        ("compose.yaml", b"a: \x07", "control character"),
+        (".env", "X=1".encode("utf-16"), "UTF-16"),
+    ],
+    ids=range(8),
+)
+def test_an_unreadable_file_is_reported_with_its_cause(project, name, data, cause):
+    project.write({"compose.yaml": BASE, name: data})
+    with pytest.raises(OptionError, match=f"{name}: .*{cause}"):
+        project.variables()
 
 
 def test_scalars_stay_text(project):

@@ -93,7 +93,7 @@ def test_changing_one_field_of_a_user_keeps_the_others(node, user):
 @pytest.mark.integration
 def test_a_password_comes_from_standard_input_or_follows_two_dashes(node, monkeypatch):
     tools, _ = node
-    monkeypatch.setattr("sys.stdin", io.StringIO("-sécret\r\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO("\ufeff-sécret\r\n".encode())))
     tools.ok("add_user app", "authenticate_user app -- -sécret")
     assert tools.run("add_user other").status == 65
 

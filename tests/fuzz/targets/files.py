@@ -20,17 +20,17 @@ from ...support.invariants import check_invariants
 from ..target import Target
 
 EXPORT = Path(__file__).parents[2] / "management" / "rabbitmq-3.10.json"
-HAND_WRITTEN = b"""{ // a comment
+HAND_WRITTEN = b"""{
 "vhosts": [{"name": "v", "metadata": {"tags": ["a"], "default_queue_type": "quorum"}}],
-"users": [{"name": "u", "password": "p", "tags": "a,b", "limits": {"max-channels": 1}},],
+"users": [{"name": "u", "password": "p", "tags": "a,b", "limits": {"max-channels": 1}}],
 "permissions": [{"user": "u", "vhost": "v", "configure": "", "write": "^a", "read": ".*"}],
 "topic_permissions": [{"user": "u", "vhost": "v", "exchange": "e", "write": "", "read": ""}],
-"global_parameters": [{"name": "g", "value": [1.5, {"a": null}]}], /* another */
+"global_parameters": [{"name": "g", "value": [1.5, {"a": null}]}],
 "parameters": [
   {"vhost": "v", "component": "vhost-limits", "name": "limits", "value": {"max-queues": 9}},
   {"vhost": "v", "component": "operator_policy", "name": "o",
    "value": {"pattern": "q", "definition": {"max-length": 5}}}],
-"policies": [{"vhost": "v", "name": "p", "pattern": "", "definition": {"expires": 9}}], # more
+"policies": [{"vhost": "v", "name": "p", "pattern": "", "definition": {"expires": 9}}],
 "exchanges": [{"vhost": "v", "name": "e", "type": "headers", "internal": false}],
 "queues": [{"vhost": "v", "name": "q", "arguments": {"x-message-ttl": 1}}],
 "bindings": [{"vhost": "v", "source": "e", "destination": "q", "arguments": {"x-match": "any"}}]

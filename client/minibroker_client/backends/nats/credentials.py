@@ -64,8 +64,11 @@ def _key_arguments(options: Mapping[str, Any]) -> dict[str, Any]:
             f"the NATS option {name} must be a file path, but it contains a seed. To pass a seed "
             "as a string, use nkeys_seed_str"
         )
-    text = read_text(check_readable(path, f"NATS option {name}:"))
     source = f"NATS option {name}: {path!r}"
+    try:
+        text = read_text(check_readable(path, f"NATS option {name}:"))
+    except ValueError as error:
+        raise ValueError(f"{source}: {error}") from None
     if name == "nkeys_seed":
         return {"nkeys_seed_str": _find_seed(text, source)}
     jwt = USER_JWT.search(text)

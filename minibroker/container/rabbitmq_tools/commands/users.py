@@ -8,14 +8,13 @@ from functools import partial
 from getpass import getpass
 from typing import Any
 
+from ....common.userfiles import read_password
 from ....model.passwords import SALT_SIZE, hash_password
 from ....node.container_view import ContainerView
 from ...rabbitmqadmin.formats import compact_json
 from ..command import Command, Context, Requires, json_argument
 from ..errors import DATA_ERROR, NO_USER, SOFTWARE, UNAVAILABLE, Failure
 
-MAX_PASSWORD = 4096
-"""The number of characters that are read from standard input for a password."""
 GRANT_HINT = (
     "Done. Don't forget to grant the user permissions to some virtual hosts! See 'rabbitmqctl help "
     "set_permissions' to learn more."
@@ -33,7 +32,7 @@ def _password(context: Context, given: str | None) -> str:
     if sys.stdin.isatty():
         return getpass()
     context.out.banner("Password: ")
-    if password := sys.stdin.readline(MAX_PASSWORD).strip():
+    if password := read_password(sys.stdin.buffer).strip():
         return ContainerView.current().original(password)
     raise Failure(DATA_ERROR, "Password is not provided via argument or stdin")
 
