@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
+from minibroker.common.content_types import charset_of
 from minibroker.common.publish_roles import Handling, hand_out
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
@@ -1184,8 +1185,8 @@ def _contents(message: Any, can_delay: bool) -> tuple[bytes, dict[str, Any]]:
         headers = with_sqs_headers(headers, said, can_delay)
     said["headers"] = headers or None
     if isinstance(body, str):
-        said["content_encoding"] = said.get("content_encoding") or "utf-8"
-        body = body.encode(said["content_encoding"])
+        encoding = said.get("content_encoding") or charset_of(said.get("content_type"))
+        said["content_encoding"], body = encoding, body.encode(encoding)
     return body, {name: value for name, value in said.items() if name in FIELDS}
 
 

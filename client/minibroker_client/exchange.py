@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from minibroker.common.content_types import charset_of
+
 from . import message as messages
 from .abstract import Entity
 from .channel import Channel
@@ -205,7 +207,7 @@ class Exchange(Entity):
         if priority is not None:
             properties["priority"] = priority
         if isinstance(body, str):
-            content_encoding = content_encoding or "utf-8"
+            content_encoding = content_encoding or charset_of(content_type)
             body = body.encode(content_encoding)
         return messages.Message(
             body,

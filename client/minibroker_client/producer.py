@@ -11,6 +11,8 @@ from itertools import count
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.content_types import charset_of
+
 from .blocking.declaring import maybe_declare
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
@@ -191,7 +193,7 @@ class Producer:
             content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
                 serialized.
             content_encoding: The body's encoding, used with `content_type`. Defaults to `binary`
-                for bytes and `utf-8` for a string.
+                for bytes. For a string, it defaults to the type's `charset` parameter, or `utf-8`.
             serializer: The serializer name. Defaults to the producer's.
             headers: Application headers.
             compression: The compression codec. Defaults to the producer's.
@@ -371,7 +373,7 @@ class Producer:
         if not content_type:
             content_type, content_encoding, body = dumps(body, serializer or self.serializer)
         if isinstance(body, str):
-            content_encoding = content_encoding or "utf-8"
+            content_encoding = content_encoding or charset_of(content_type)
             body = body.encode(content_encoding)
         elif body.__class__ is not bytes:
             body = _bytes_of(body)

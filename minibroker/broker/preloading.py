@@ -13,7 +13,7 @@ from pkgutil import walk_packages
 from ..common.compression import CODECS
 
 PACKAGES = "common", "core", "history", "jobs", "model", "server", "shared", "storage", "wire"
-OTHER_MODULES = "minibroker.management.directory_api", "regex", "zlib_ng.zlib_ng"
+OTHER_MODULES = "email.message", "minibroker.management.directory_api", "regex", "zlib_ng.zlib_ng"
 
 
 @cache

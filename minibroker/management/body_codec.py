@@ -26,6 +26,7 @@ from ..common.compression import (
     IncompleteOutput,
     OutputTooLarge,
 )
+from ..common.content_types import parse_content_type
 from ..errors import SyntaxInvalid
 from ..server.amqp1.conversion import ENCODED
 from ..wire.amqp1 import sections, values
@@ -109,13 +110,13 @@ def body_type(properties: Properties) -> BodyType:
 
 @lru_cache(256)
 def _body_type(content_type: str, encoding: str, label: str, is_amqp_value: bool) -> BodyType:
-    media_type, _, parameters = content_type.lower().partition(";")
+    media_type, parameters = parse_content_type(content_type)
     # Kombu puts the character set in `content_encoding`, and Spring AMQP "gzip:UTF-8".
     encodings = [each.strip() for each in re.split("[:,]", encoding.lower())]
-    charsets = [parameters.partition("charset=")[2].partition(";")[0], *encodings]
+    charsets = [*encodings, parameters.get("charset", "").lower()]
     charset = next(filter(None, map(CHARSETS.get, map(normalize_encoding, charsets))), "utf_8")
     codec = next(filter(None, map(CODECS_BY_LABEL.get, [label.lower(), *encodings])), None)
-    return BodyType(_declared_format(media_type.strip()), charset, codec, is_amqp_value)
+    return BodyType(_declared_format(media_type), charset, codec, is_amqp_value)
 
 
 def _declared_format(media_type: str) -> Format | None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from minibroker.common.content_types import parse_content_type
 from minibroker.common.entry_points import load_entry_points
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
@@ -55,6 +56,8 @@ class SerializerRegistry:
         self._disabled: frozenset[str] = frozenset()
         self._default = "json"
         self._text_types: set[str] = set()
+        self._spellings: dict[str, str] = {}
+        """The registered content types, by their lowercase form."""
         self.name_to_type: dict[str, str] = {}
         self.type_to_name: dict[str, str] = {}
         self.register("text", _encode_text, None, _TEXT_TYPE)
@@ -86,6 +89,7 @@ class SerializerRegistry:
             self._decoders[content_type] = _wrap_decoder(decoder, content_type)
         self.name_to_type[name] = content_type
         self.type_to_name[content_type] = name
+        self._spellings[content_type.lower()] = content_type
         self._changes += 1
 
     def register_text(
@@ -145,6 +149,7 @@ class SerializerRegistry:
         self._encoders.pop(name, None)
         self._decoders.pop(content_type, None)
         self.type_to_name.pop(content_type, None)
+        self._spellings.pop(content_type.lower(), None)
         self._text_types.discard(content_type)
         self._changes += 1
 
@@ -239,8 +244,10 @@ class SerializerRegistry:
 
         Args:
             data: The body. An empty body is never passed to a decoder.
-            content_type: The MIME type that the publisher set.
-            content_encoding: The character encoding, or `binary`. Defaults to UTF-8.
+            content_type: The MIME type that the publisher set. Its letter case and parameters are
+                ignored, unless a serializer is registered with exactly this type.
+            content_encoding: The character encoding, or `binary`. Defaults to the `charset`
+                parameter of the content type, or else UTF-8.
             accept: The content types or serializer names to allow. Plain data is always allowed.
                 `None` allows every type that is not disabled.
             force: Also decode disabled types, if `accept` is `None`.
@@ -254,18 +261,19 @@ class SerializerRegistry:
             DecodeError: Decoding failed. `__cause__` is the decoder's error.
             SerializerNotInstalled: The decoder's package is missing.
         """
-        content_type = content_type or _RAW_TYPE
+        content_type = declared = content_type or _RAW_TYPE
+        decoder = self._decoders.get(content_type)
+        if decoder is None and content_type not in self.type_to_name:
+            # This precedes the checks, so that they apply to the type whose decoder would run.
+            content_type, content_encoding = self._resolve(declared, content_encoding)
+            decoder = self._decoders.get(content_type)
         if accept is not None:
             # `x in "string"` would match substrings, so wrap a single string in a tuple.
             names = (accept,) if isinstance(accept, str) else accept
-            if content_type not in names and content_type not in _TRUSTED:
+            if content_type not in names and content_type not in _TRUSTED and declared not in names:
                 self._check_accepted(content_type, names)
         elif content_type in self._disabled and not force:
             raise self._disallowed_error(content_type, "disabled")
-        decoder = self._decoders.get(content_type)
-        if decoder is None and content_type not in self.type_to_name:
-            self.discover()
-            decoder = self._decoders.get(content_type)
         if decoder is None:
             return _decode_text(data, content_type, content_encoding)
         if not data:
@@ -281,7 +289,7 @@ class SerializerRegistry:
 
         Returns `None` if bodies of this type need no decoding.
         """
-        kind = content_type or _RAW_TYPE
+        kind, content_encoding = self._resolve(content_type or _RAW_TYPE, content_encoding)
         decoder = self._decoders.get(kind)
         if content_encoding == "binary" and (decoder is None or content_type == _RAW_TYPE):
             return None
@@ -291,8 +299,26 @@ class SerializerRegistry:
             return lambda data: self.loads(data, kind, content_encoding, force=True)
         return decoder
 
+    def _match(self, content_type: str) -> str:
+        """Return the registered type that a content type selects, or else its plain media type."""
+        if content_type not in self.type_to_name:
+            self.discover()
+        if content_type in self.type_to_name or content_type in self._disabled:
+            return content_type
+        media_type = parse_content_type(content_type).media_type or content_type
+        return self._spellings.get(media_type, media_type)
+
+    def _resolve(self, content_type: str, content_encoding: str | None) -> tuple[str, str | None]:
+        """Return the content type and the encoding with which a body is decoded."""
+        if content_type in self.type_to_name:
+            return content_type, content_encoding
+        kind = self._match(content_type)
+        if content_encoding in _NO_CHARSET and kind not in self._decoders:
+            return kind, content_encoding
+        return kind, parse_content_type(content_type).text_encoding(content_encoding)
+
     def _check_accepted(self, content_type: str, names: Collection[str]) -> None:
-        if content_type not in {self.type_of(name) for name in names}:
+        if str(content_type).lower() not in {self.type_of(name).lower() for name in names}:
             raise self._disallowed_error(content_type, "untrusted")
 
     def _disallowed_error(self, content_type: str, why: str) -> ContentDisallowed:

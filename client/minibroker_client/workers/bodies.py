@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from minibroker.common.content_types import parse_content_type
+
 from ..aio.async_message import IncomingMessage
 from ..exceptions import DecodeError
 from ..serialization import loads, registry
@@ -14,7 +16,7 @@ JSON = "application/json"
 
 
 def decode(message: IncomingMessage, model: Model | None = None) -> Any:
-    """Decode a body. Unlike Kombu's `payload`, this does not require an exact content type."""
+    """Decode a body. Unlike `payload`, this also handles `+json`, binary and missing types."""
     if model is None:
         return _deserialize(message)
     if message.content_type or message.errors:
@@ -28,14 +30,13 @@ def _deserialize(message: IncomingMessage) -> Any:
         return message.payload
     if not content_type:
         return _decode_untyped(message)
-    from email.message import Message as MimeHeaders  # noqa: PLC0415 -- slow to import
-
-    mime = MimeHeaders()
-    mime["content-type"] = content_type
-    media_type = JSON if mime.get_content_subtype().endswith("+json") else mime.get_content_type()
-    is_text = media_type == JSON or media_type.startswith("text/")
-    encoding = mime.get_content_charset() or encoding or ("utf-8" if is_text else "binary")
-    return loads(message.body, media_type, encoding, message.accept)
+    parsed = parse_content_type(content_type)
+    if parsed.is_json and registry._match(content_type) not in registry.type_to_name:
+        content_type = JSON
+    # A malformed type, such as "text", counts as plain text (RFC 2045, section 5.2).
+    is_text = parsed.is_json or parsed.media_type.startswith("text/") or "/" not in content_type
+    encoding = parsed.text_encoding(encoding) or ("utf-8" if is_text else "binary")
+    return loads(message.body, content_type, encoding, message.accept)
 
 
 def _decode_untyped(message: IncomingMessage) -> Any:

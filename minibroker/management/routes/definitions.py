@@ -7,6 +7,7 @@ from dataclasses import asdict
 from functools import partial
 from urllib.parse import quote
 
+from ...common.content_types import parse_content_type
 from ...common.json_size import ensure_few_values
 from ..definitions import export_definitions, import_definitions, read_definitions
 from ..errors import bad_request
@@ -17,7 +18,6 @@ MAX_VALUES = 3_000_000
 """The maximum number of JSON values in an upload. A real 20 MB file has about half as many."""
 MAX_FORM_FIELDS = 100
 """The number of form fields that are searched for the file."""
-_BOUNDARY = re.compile(r'boundary="?([^";]+)', re.IGNORECASE)
 _HEADERS_END = re.compile(rb"\n\r?\n")
 _FILE_FIELD = re.compile(rb'[;\s](?i:name)=(?:"file"|file[;\s])')
 
@@ -56,7 +56,7 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
 def _file(request: ApiRequest) -> bytes:
     """Return the uploaded file: the raw body, or the `file` field of a multipart form."""
     kind = request.headers.get("content-type", "")
-    if not kind.startswith("multipart/form-data"):
+    if parse_content_type(kind).media_type != "multipart/form-data":
         return request.content or b"{}"
     return form_file(kind, request.content)
 
@@ -64,10 +64,10 @@ def _file(request: ApiRequest) -> bytes:
 def form_file(content_type: str, form: bytes) -> bytes:
     """Return the `file` field of a multipart form (RFC 7578).
 
-    The `email` package is not used, because it is recursive and, for some headers, quadratic.
+    The `email` package's parser is not used, because it is recursive and sometimes quadratic.
     """
-    if boundary := _BOUNDARY.search(content_type):
-        delimiter = b"\n--" + boundary[1].strip().encode("latin-1")
+    if boundary := parse_content_type(content_type).parameters.get("boundary"):
+        delimiter = b"\n--" + boundary.strip().encode("latin-1")
         for part in (b"\n" + form).split(delimiter, MAX_FORM_FIELDS + 1)[1 : MAX_FORM_FIELDS + 1]:
             end = _HEADERS_END.search(part)
             if end and _FILE_FIELD.search(part, 0, end.end()):

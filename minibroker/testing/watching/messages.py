@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from ...common.content_types import parse_content_type
 from ...history import DeathRecord, PublishRecord
 from ...history.records import Failure
 from ...history.worker_copies import failure_in
@@ -190,19 +191,18 @@ def decoded(body: bytes, properties: Properties) -> object:
     The result is bytes if the content type is unknown or decoding fails.
     """
     plain, content_type = decompressed(body, properties), properties.content_type
-    if content_type is None or content_type in UNSAFE_CONTENT_TYPES:
+    parsed = parse_content_type(content_type)
+    if content_type is None or parsed.media_type in UNSAFE_CONTENT_TYPES:
         return plain
     from minibroker_client import serialization  # noqa: PLC0415 -- lazy import
     from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- lazy import
 
-    encoding = _character_encoding(properties)
+    registry = serialization.registry
+    encoding = parsed.text_encoding(_character_encoding(properties))
     try:
-        kind, _, parameters = map(str.strip, content_type.lower().partition(";"))
-        if kind.startswith("text/"):
-            charset = parameters.partition("charset=")[2].partition(";")[0].strip('"')
-            return plain.decode(encoding or charset or "utf-8")
-        is_json = kind == "application/json" or kind.endswith("+json")
-        if is_json and content_type not in serialization.registry.type_to_name:
+        if parsed.media_type.startswith("text/"):
+            return plain.decode(encoding or "utf-8")
+        if parsed.is_json and registry._match(content_type) not in registry.type_to_name:
             content_type = "application/json"
         return serialization.loads(plain, content_type, encoding or "binary", accept=[content_type])
     except (SerializationError, ValueError, LookupError):

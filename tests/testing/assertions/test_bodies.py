@@ -121,6 +121,7 @@ def test_times_0_finds_dead_lettered_json_without_a_content_type(
         ("Application/JSON", b"[1]", [1]),
         ("application/cloudevents+json;charset=UTF-8", b"[1]", [1]),
         ('Text/Plain; Charset="ISO-8859-1"', b"\xe4", "ä"),
+        ("Application/X-Python-Serialize; v=4", b"K\x07.", b"K\x07."),  # never unpickled
     ],
 )
 def test_a_content_type_may_have_any_case_and_parameters(
