@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import socket
 from http import HTTPStatus
+from http.client import HTTPException, parse_headers
+from io import BytesIO
 from urllib.parse import unquote
 
 from ..core.broker import CoreBroker
@@ -41,7 +43,7 @@ class DirectoryApi:
                 request = await _read_request(reader)
                 writer.write(_encode(await asyncio.to_thread(self._respond, *request)))
                 await writer.drain()
-        except (EOFError, OSError, ValueError, asyncio.LimitOverrunError):
+        except (EOFError, OSError, ValueError, HTTPException, asyncio.LimitOverrunError):
             pass  # the client has disconnected, or its input is not HTTP
         finally:
             writer.close()
@@ -82,11 +84,9 @@ def _match(method: str, path: str) -> tuple[Resource, dict[str, str]]:
 
 async def _read_request(reader: asyncio.StreamReader) -> tuple[str, str, dict[str, str], bytes]:
     """Read a request, and return its method, target, headers and body."""
-    head = await reader.readuntil(b"\r\n\r\n")
-    first, *lines = head.decode("latin-1").rstrip("\r\n").split("\r\n")
-    method, target, _ = first.split(" ")
-    fields = (line.partition(":") for line in lines)
-    headers = {name.lower(): value.strip() for name, _, value in fields}
+    head = BytesIO(await reader.readuntil(b"\r\n\r\n"))
+    method, target, _ = head.readline().decode("latin-1").split(" ")
+    headers = {name.lower(): value for name, value in parse_headers(head).items()}
     return method, target, headers, await reader.readexactly(int(headers.get("content-length", 0)))
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
+import shutil
 import sys
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, takewhile
@@ -91,10 +91,7 @@ def terminal_width() -> int | None:
     """Return the terminal's width, or `None` (no truncation) if the output is not a terminal."""
     if not sys.stdout.isatty():
         return None
-    try:
-        return os.get_terminal_size(sys.stdout.fileno()).columns or None
-    except OSError:
-        return None
+    return shutil.get_terminal_size(fallback=(0, 0)).columns or None
 
 
 def counts_by_queue(counts: Iterable[tuple[str, int]]) -> str:
