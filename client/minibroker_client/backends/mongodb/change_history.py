@@ -3,13 +3,15 @@
 The counter alone cannot reveal a rollback, because other clients may have raised it again before
 this client reads it. The version document therefore has these fields:
 
-- `changes`: the number of topology changes. Older clients read and write only this field.
+- `changes`: the number of topology changes.
 - `stamps`: a random number for each of the latest changes. A client remembers the last stamp that
   it has read. If that stamp disappears too early, the database was restored from a backup.
-- `stamped`: the number of changes that have a stamp. If it is behind `changes`, the next reader
-  adds one stamp for all the changes made by older clients.
-- `epoch`: a random number that is set once. It reveals a dropped database after any number of
-  changes.
+- `stamped`: the number of changes that have a stamp.
+- `epoch`: a random number that is set when the document is created. It reveals a dropped database
+  after any number of changes.
+
+A stored document may have only `changes`. Its next change adds the stamps, and the missing `epoch`
+differs from that of any new document.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import secrets
 from typing import Any
 
 from ...remote.driver import DriverError
-from .database import Database, is_denied
+from .database import Database
 
 VERSION = "version"
 """The `_id` of the version document."""
@@ -36,7 +38,6 @@ class ChangeHistory:
         self._collection = collection
         self._last_seen: dict[str, Any] = {}
         self._is_lost = False
-        self._may_write = True
 
     def read(self) -> int:
         """Read and check the version document, and return the number of changes."""
@@ -46,16 +47,16 @@ class ChangeHistory:
 
     def record_change(self) -> None:
         """Count and stamp a change that this client has made."""
-        change = {"$inc": {"changes": 1, "stamped": 1}, "$setOnInsert": {"epoch": _random()}}
-        self.observe(self._stamp({}, change, upsert=True))
+        change = {
+            "$inc": {"changes": 1, "stamped": 1},
+            "$push": {"stamps": {"$each": [_random()], "$slice": -MAX_STAMPS}},
+            "$setOnInsert": {"epoch": _random()},
+        }
+        update, query = self._collection.find_one_and_update, {"_id": VERSION}
+        self.observe(self._call(update, query, change, upsert=True, return_document=True))
 
     def observe(self, document: dict[str, Any]) -> None:
         """Check and remember a version document. Pass an empty dict if there is none."""
-        self._advance(document)
-        if self._may_write and document.get("stamped") != document.get("changes"):
-            self._stamp_older_clients_changes(document)
-
-    def _advance(self, document: dict[str, Any]) -> None:
         self._is_lost = self._is_lost or not _continues(document, self._last_seen)
         if self._is_lost:
             raise DriverError(
@@ -64,36 +65,12 @@ class ChangeHistory:
             )
         self._last_seen = document
 
-    def _stamp_older_clients_changes(self, document: dict[str, Any]) -> None:
-        # Only one of the readers succeeds, so there are never more stamps than changes.
-        unchanged = {"stamped": document.get("stamped")}
-        fields = {"stamped": document["changes"], "epoch": document.get("epoch", _random())}
-        try:
-            stamped = self._stamp(unchanged, {"$set": fields})
-        except DriverError as error:
-            if not is_denied(error):
-                raise
-            self._may_write = False
-            return
-        if stamped is not None:
-            self._advance(stamped)
-
-    def _stamp(self, query: dict[str, Any], change: dict[str, Any], *, upsert: bool = False) -> Any:
-        """Apply `change`, add a stamp, and return the new document, or `None` without a match."""
-        return self._call(
-            self._collection.find_one_and_update,
-            {"_id": VERSION, **query},
-            {**change, "$push": {"stamps": {"$each": [_random()], "$slice": -MAX_STAMPS}}},
-            upsert=upsert,
-            return_document=True,
-        )
-
 
 def _continues(current: dict[str, Any], earlier: dict[str, Any]) -> bool:
     """Return whether the version document `current` can be a later state of `earlier`."""
     if current.get("changes", 0) < earlier.get("changes", 0):
         return False
-    if "epoch" in earlier and current.get("epoch") != earlier["epoch"]:
+    if earlier and current.get("epoch") != earlier.get("epoch"):
         return False
     if "stamps" not in earlier or current.get("stamped", 0) - earlier["stamped"] >= MAX_STAMPS:
         return True

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from .conftest import OpenDriver
 
-    Change = Callable[[MongoDriver, str], None]
 
 LOST = "dropped or restored from a backup"
 MAX_STAMPS = 4
@@ -56,15 +55,6 @@ def add(driver: MongoDriver, name: str) -> None:
     driver.topology.add(entity_key("q", name), "{}")
 
 
-def add_as_older_client(driver: MongoDriver, name: str) -> None:
-    collection = topology_collection(driver)
-    collection.insert_one({"kind": "fact", "key": entity_key("q", name), "value": "{}"})
-    collection.update_one({"_id": "version"}, {"$inc": {"changes": 1}}, upsert=True)
-
-
-by_each_client = pytest.mark.parametrize("change", [add, add_as_older_client])
-
-
 @pytest.mark.parametrize("operation", ["version", "load", "add", "remove"])
 def test_every_topology_operation_reports_a_dropped_collection(
     open_driver: OpenDriver, operation: str
@@ -78,17 +68,15 @@ def test_every_topology_operation_reports_a_dropped_collection(
     open_driver().topology.version()
 
 
-@by_each_client
 @pytest.mark.parametrize("in_backup", [0, 1], ids=["emptied", "restored"])
 def test_a_rollback_is_detected_whatever_the_counter_has_reached_since(
-    in_each_format: OpenDriver, change: Change, in_backup: int
+    in_each_format: OpenDriver, in_backup: int
 ) -> None:
     writer = in_each_format()
     for number in range(in_backup):
-        change(writer, f"kept{number}")
-        writer.topology.version()
+        add(writer, f"kept{number}")
     restore = back_up(writer)
-    change(writer, "lost")
+    add(writer, "lost")
     readers = [in_each_format() for _ in range(3)]
     for reader in readers:
         reader.topology.version()
@@ -97,32 +85,28 @@ def test_a_rollback_is_detected_whatever_the_counter_has_reached_since(
     for number, reader in enumerate(readers):  # the counter is lower, the same, and higher
         with pytest.raises(DriverError, match=LOST):
             reader.topology.version()
-        change(writer, f"new{number}")
+        add(writer, f"new{number}")
 
 
-@by_each_client
 def test_a_dropped_collection_is_detected_after_any_number_of_changes(
-    open_driver: OpenDriver, change: Change
+    open_driver: OpenDriver,
 ) -> None:
     reader, writer = open_driver(), open_driver()
-    change(reader, "lost")
+    add(reader, "lost")
     reader.topology.version()
     topology_collection(writer).drop()
     for number in range(2 * MAX_STAMPS):
-        change(writer, f"new{number}")
+        add(writer, f"new{number}")
         writer.topology.version()
     with pytest.raises(DriverError, match=LOST):
         reader.topology.version()
 
 
-@by_each_client
-def test_ordinary_changes_are_never_reported_as_a_loss(
-    open_driver: OpenDriver, change: Change
-) -> None:
+def test_ordinary_changes_are_never_reported_as_a_loss(open_driver: OpenDriver) -> None:
     reader, writer = open_driver(), open_driver()
     for count in range(1, MAX_STAMPS + 2):
         for number in range(count):
-            change(writer, f"q{count}.{number}")
+            add(writer, f"q{count}.{number}")
             writer.topology.version()
         assert reader.topology.version() == writer.topology.version()
     writer.topology.remove(list(writer.topology.load()))
@@ -130,16 +114,20 @@ def test_ordinary_changes_are_never_reported_as_a_loss(
     assert len(topology_collection(reader).find_one("version")["stamps"]) == MAX_STAMPS
 
 
-def test_readers_of_the_same_older_clients_change_add_only_one_stamp(
+def test_a_stored_counter_without_stamps_is_continued_and_its_loss_is_detected(
     open_driver: OpenDriver,
 ) -> None:
-    readers = [open_driver(), open_driver()]
-    add_as_older_client(readers[0], "q")
-    collection = topology_collection(readers[0])
-    document = collection.find_one("version")
-    for reader in readers:
-        reader._topology_collection.history.observe(document)
-    assert len(collection.find_one("version")["stamps"]) == 1
+    idle, reader, writer = open_driver(), open_driver(), open_driver()
+    topology_collection(writer).insert_one({"_id": "version", "changes": 2})  # as 0.1.0 stores it
+    assert idle.topology.version() == reader.topology.version()
+    add(writer, "q")
+    assert list(reader.topology.load()) == [entity_key("q", "q")]
+    topology_collection(writer).drop()
+    for name in "abcd":
+        add(open_driver(), name)
+    for driver in idle, reader:
+        with pytest.raises(DriverError, match=LOST):
+            driver.topology.version()
 
 
 @pytest.mark.parametrize("is_detected", [False, True])
