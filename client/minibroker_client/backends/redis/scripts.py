@@ -160,8 +160,8 @@ def build_scripts(functions: str, steps: dict[str, str]) -> dict[str, str]:
     its last ID. An expiry sweep takes only the expired messages at the head, and replies with them
     and the next expiry time. If the topology checkpoint is outdated, the reply is nil.
 
-    `purge` does a limited amount of work. Its arguments are the lease duration and a state, which
-    is empty at first. It replies with a count and, unless it has finished, the next call's state.
+    `purge` does a limited amount of work. Its argument is a state, which is empty at first. It
+    replies with a count and, unless it has finished, the next call's state.
     """
     defaults = {"size": "return size()", "delete": "unlink(KEYS)"}
     steps = {**defaults, **steps, "take": _BEGIN_TAKE + steps["take"]}
@@ -217,15 +217,14 @@ local function size()
     return math.max(redis.call('XLEN', KEYS[1]) - pending, 0) + redis.call('ZCARD', KEYS[2])
         + redis.call('ZCOUNT', KEYS[3], '-inf', now)
 end
--- Return the IDs of the entries that are idle for longer than their holder's lease. The names of
--- earlier versions' consumers have no duration: assume the default, or `own_lease` if it is longer.
-local function expired_leases(own_lease)
+-- Return the IDs of the entries that are idle for longer than their holder's lease. A stored
+-- consumer whose name has no duration has the default lease.
+local function expired_leases()
     local ids = {}
     for _, holder in ipairs(redis.call('XPENDING', KEYS[1], group)[4] or {}) do
         local name, count = holder[1], holder[2]
         if name ~= '-' then
-            local lease = string.match(name, ':(%d+)ms$')
-                or tonumber(own_lease) > 30000 and own_lease or 30000
+            local lease = string.match(name, ':(%d+)ms$') or 30000
             local rows = redis.call('XPENDING', KEYS[1], group, 'IDLE', lease,
                 '-', '+', count, name)
             for _, row in ipairs(rows) do ids[#ids + 1] = row[1] end
@@ -269,10 +268,7 @@ STREAM_STEPS = {
         local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], group, '0', 'MKSTREAM')
         if made.err and not string.find(made.err, 'BUSYGROUP') then return made end
     """,
-    "size": """
-        -- ARGV: lease duration.
-        return size() + #expired_leases(ARGV[1])
-    """,
+    "size": "return size() + #expired_leases()",
     "hold": """
         -- Store a delayed message. ARGV: delay, packed fields.
         local id = redis.call('INCR', KEYS[1] .. ':held-ids')
@@ -323,7 +319,7 @@ STREAM_STEPS = {
         end
         release_due(100)
         if ARGV[4] == '1' then
-            for _, id in ipairs(expired_leases(ARGV[3])) do release(id, '0') end
+            for _, id in ipairs(expired_leases()) do release(id, '0') end
         end
         while taken < most and size_of_out < room do
             local id = redis.call('ZRANGE', KEYS[2], 0, 0)[1]
@@ -412,9 +408,9 @@ STREAM_STEPS = {
     "delete": "for _, row in consumers() do expire_outcomes(map_of(row).name) end unlink(KEYS)",
     "purge": """
         -- The state is the ID of the last entry to delete, so that later publishes are kept.
-        local last, ids = ARGV[2], {}
+        local last, ids = ARGV[1], {}
         if last == '' then
-            for _, id in ipairs(expired_leases(ARGV[1])) do release(id, '0') end
+            for _, id in ipairs(expired_leases()) do release(id, '0') end
             release_due(purge_batch)
             for _, id in ipairs(redis.call('ZRANGE', KEYS[2], 0, purge_batch - 1)) do
                 redis.call('ZREM', KEYS[2], id)

@@ -73,11 +73,9 @@ def test_size_and_purge_include_expired_leases_and_due_messages(with_queue: Open
     [
         (60, 2, 50, False),
         (2, 60, 3, True),
-        # An earlier version, whose consumer name has no duration:
+        # 0.1.0 has stored consumer names without a duration:
         (None, 2, 20, False),
-        (None, 2, 31, True),
-        (None, 90, 80, False),
-        (None, 90, 91, True),
+        (None, 90, 31, True),
     ],
 )
 def test_a_lease_in_a_stream_lasts_as_long_as_its_holder_asked(

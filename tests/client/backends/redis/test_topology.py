@@ -52,9 +52,7 @@ def test_only_changed_entries_are_reloaded(open_driver: OpenDriver) -> None:
 
 
 @pytest.mark.parametrize("later", [0, 1])
-def test_a_change_by_an_older_client_without_a_change_record_is_loaded(
-    open_driver: OpenDriver, later: int
-) -> None:
+def test_a_change_without_a_change_record_is_loaded(open_driver: OpenDriver, later: int) -> None:
     one, other = open_driver(), open_driver()
     one.topology.add("a", "")
     other.topology.load()
