@@ -53,11 +53,6 @@ COPY_VALUE = re.compile(r"([0-9]{1,19}) (\S+)")
 SHARED_FIELDS = FIELD_NAMES | {"body_encoding"}
 USER_ATTRIBUTES = "user_attributes"
 """The shared field that lists the names of the publisher's own attributes."""
-RESERVED_ATTRIBUTES = frozenset({
-    SHARED_ATTRIBUTE, "body_encoding", "content_encoding", "content_type", "due", "exchange",
-    "expires", "headers", "routing_key",
-})  # fmt: skip
-"""Attribute names with which earlier releases would decode, route or expire a message wrongly."""
 MAX_ATTRIBUTES = 10
 MAX_BATCH_SIZE = 10
 """The maximum number of messages per request."""
@@ -118,7 +113,7 @@ def encode_entry(
     """
     attributes = dict(user_attributes or ())
     due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
-    if len(attributes) >= MAX_ATTRIBUTES or not RESERVED_ATTRIBUTES.isdisjoint(attributes):
+    if len(attributes) >= MAX_ATTRIBUTES or SHARED_ATTRIBUTE in attributes:
         body = encode_envelope(outgoing.message, outgoing.expires, due)
         return {"MessageBody": body, "MessageAttributes": attributes, **timing}
     fields = outgoing_to_fields(outgoing, due)

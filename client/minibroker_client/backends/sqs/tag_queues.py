@@ -77,7 +77,8 @@ class TagQueues:
 
     def _call_for(self, index: int, function: Callable[..., Any], **arguments: Any) -> Any:
         if index not in self._urls:
-            self._urls[index] = self._find_url(self._sqs_name(index))
+            found = self._requests.call(self._client.get_queue_url, QueueName=self._sqs_name(index))
+            self._urls[index] = found["QueueUrl"]
         try:
             answer = self._requests.call(function, QueueUrl=self._urls[index], **arguments)
         except QueueGone:
@@ -87,13 +88,3 @@ class TagQueues:
             date = parsedate_to_datetime(answer["ResponseMetadata"]["HTTPHeaders"]["date"])
             self._clock_offset = date.timestamp() - time.time()
         return answer
-
-    def _find_url(self, name: str) -> str:
-        with suppress(Forbidden):
-            return str(self._requests.call(self._client.get_queue_url, QueueName=name)["QueueUrl"])
-        # A policy that was written for earlier versions may allow only ListQueues for these queues.
-        listed = self._requests.call(self._client.list_queues, QueueNamePrefix=name)
-        for url in listed.get("QueueUrls", ()):
-            if url.endswith(f"/{name}"):
-                return str(url)
-        raise QueueGone(name)

@@ -5,8 +5,9 @@ write, so two clients that simultaneously declare the same object with different
 succeed.
 
 Tagging calls are rate-limited per account, so a client caches the tags and follows the `ChangeLog`.
-Clients of earlier versions write only the tags. To see their declarations, a client also reads the
-tags periodically, and more often while it declares objects or fails to find them.
+A change is missing from that log if its writer may not use the log, or has died after writing the
+tags. A client therefore also reads the tags periodically, and more often while it declares objects
+or fails to find them.
 """
 
 from __future__ import annotations

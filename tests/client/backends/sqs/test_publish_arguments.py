@@ -105,8 +105,16 @@ def test_kombu_and_this_client_read_each_others_attributes(address, url):
             message.ack()
 
 
+FIELD_NAMES = ["body_encoding", "content_type", "due", "expires", "headers", "routing_key"]
+
+
+def test_an_attribute_with_the_name_of_a_field_leaves_the_body_readable():
+    attributes = dict.fromkeys(FIELD_NAMES, NUMBER)
+    assert encode_entry(outgoing(), 0, attributes)["MessageBody"] == "hello"
+
+
 @pytest.mark.parametrize(
-    "names", ["abcdefghi", "abcdefghij", ["type"], ["expires"], ["properties"]]
+    "names", ["abcdefghi", "abcdefghij", ["type"], ["properties"], FIELD_NAMES]
 )
 def test_attributes_do_not_displace_the_properties(names):
     attributes = dict.fromkeys(names, NUMBER)

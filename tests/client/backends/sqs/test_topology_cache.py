@@ -1,4 +1,4 @@
-"""The cached topology: tagging calls, lagging reads, earlier versions and lost declarations."""
+"""The cached topology: tagging calls, lagging reads, unlogged changes and lost declarations."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def url_of(driver, name="minibroker-facts-0"):
     return driver.client.get_queue_url(QueueName=driver.prefix + name)["QueueUrl"]
 
 
-def add_as_earlier_version(driver, key):
+def add_without_logging(driver, key):
     driver.client.tag_queue(QueueUrl=url_of(driver), Tags=tags._encode_entry(key, ""))
 
 
@@ -77,10 +77,10 @@ def test_the_tags_are_read_rarely(reader, clock, method, reads_per_minute):
     assert len(reads) == reads_per_minute
 
 
-def test_declarations_of_earlier_versions_are_seen(writer, reader, clock):
-    add_as_earlier_version(writer, "at once")
+def test_declarations_that_are_not_logged_are_seen(writer, reader, clock):
+    add_without_logging(writer, "at once")
     reader.topology.version()
-    add_as_earlier_version(writer, "later")
+    add_without_logging(writer, "later")
     assert set(reader.topology.load()) == {"first", "at once"}
     clock.now += tags.POLL_INTERVAL
     reader.topology.poll_version()
@@ -102,11 +102,11 @@ def test_without_access_to_the_log_every_check_reads_the_tags(writer, reader):
     assert set(reader.topology.load()) == {"first", "second", "third"}
 
 
-def test_list_queues_is_used_only_if_get_queue_url_is_forbidden(writer, open_driver):
-    for method in ("list_queues", "get_queue_url"):
-        driver = open_driver()
-        fail(driver.client, method, "AccessDenied")
-        assert driver.topology.load() == {"first": ""}
+def test_a_forbidden_lookup_is_not_an_empty_topology(writer, open_driver):
+    driver = open_driver()
+    fail(driver.client, "get_queue_url", "AccessDenied")
+    with pytest.raises(DriverError, match="AccessDenied"):
+        driver.topology.load()
 
 
 def test_a_change_is_seen_although_the_tags_lag(writer, open_driver):
@@ -126,7 +126,7 @@ def test_one_stale_read_does_not_remove_an_entry(writer, reader):
     assert "second" in reader.topology.load()
 
 
-def test_a_removal_by_an_earlier_version_is_not_a_lost_topology(writer, reader):
+def test_an_unlogged_removal_is_not_a_lost_topology(writer, reader):
     keys = list(tags._encode_entry("first", ""))
     writer.client.untag_queue(QueueUrl=url_of(writer), TagKeys=keys)
     reader.topology.version()
