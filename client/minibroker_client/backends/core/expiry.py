@@ -6,8 +6,8 @@ consume from other queues therefore sweep its head periodically, and dead-letter
 messages. With a driver that does not implement `SupportsExpiry`, the sweep has to lease and requeue
 the first unexpired message, which counts as a delivery.
 
-A *draining* queue is a delay queue that only earlier releases publish to. They sweep it themselves
-while they run, so other clients check it less and less often while it is empty.
+A *draining* queue is a delay queue that may still hold retries, but receives no new ones. Clients
+check it less and less often while it is empty.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 An entry is a key and a value. The key is a JSON array, so that names cannot be confused: `e` and
 the name for an exchange, `q` and the name for a queue, `b` and all of its fields for a binding.
 
-Earlier releases reject other kinds of key. A *marker*, which records a state of a queue, is
-therefore stored as a binding from an exchange that cannot exist. They skip such a binding.
+A *marker* records a state of a queue. It is stored as a binding from an exchange that cannot exist,
+so that a client skips a marker that it does not use, and removes it with its queue.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CONSUMED = "consumed"
 RETIRED = "retired"
 """The marker of a backend queue that is waiting for its deletion."""
 DRAINING = "draining"
-"""The marker of a delay queue that only the workers of earlier releases publish to."""
+"""The marker of a delay queue that may still hold retries, but receives no new ones."""
 
 
 class BindingEntry(NamedTuple):
@@ -127,7 +127,6 @@ def encode_queue(declaration: QueueDeclaration, owner: str, is_registered: bool 
              "exclusive": declaration.exclusive, "registered": is_registered}  # fmt: skip
     fields = {"owner": owner} if declaration.exclusive else {}
     if declaration.auto_delete and not declaration.exclusive:
-        # Earlier releases would delete the queue with their own last consumer.
         flags["shared_auto_delete"] = flags.pop("auto_delete")
     if "shared_auto_delete" in flags or "x-expires" in declaration.arguments:
         fields["id"] = secrets.token_hex(4)  # so that clients notice when the queue is replaced

@@ -109,7 +109,7 @@ class BackendTransportConnection(ModelConnection):
         self.backend.vhost.optional_keys.add(entity_key("q", queue))
 
     def mark_draining(self, queue: str) -> None:
-        """Record that only earlier releases publish to a delay queue; see `expiry`."""
+        """Record that a delay queue receives no new messages; see `expiry`."""
         vhost, key = self.backend.vhost, marker_key(DRAINING, queue)
         try:
             with self.backend.lock:

@@ -326,8 +326,7 @@ class Bucket:
     async def put_temporary(self, key: str, data: bytes, ttl: int, if_absent: bool = False) -> bool:
         """Store a key that the server deletes after `ttl` seconds. Returns whether it was stored.
 
-        `key` must contain a dot. `data` must not be JSON, or older clients would read it as a
-        topology entry.
+        `key` must contain a dot.
 
         Raises:
             TemporaryKeyError: This client cannot store temporary keys.

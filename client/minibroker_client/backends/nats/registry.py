@@ -1,9 +1,7 @@
 """The client registry, stored in the topology bucket so that it needs no stream of its own.
 
-A record has the key `client.<ID>` and the value `seconds=<lifetime> value=<value>`. The value is
-deliberately not JSON: clients without a registry skip such values, and their topology version does
-not change. For the same reason, `unregister` writes a lifetime of 0 instead of a delete marker. The
-server deletes each record some time after it has expired.
+A record has the key `client.<ID>` and the value `seconds=<lifetime> value=<value>`. `unregister`
+writes a lifetime of 0. The server deletes each record some time after it has expired.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@ partition. Messages with the same partition key are stored in one partition, in 
 returns messages of whichever partition responds first. Source: learn.microsoft.com, "Partitioned
 queues and topics" and "Message sequencing and timestamps".
 
-Records therefore have a partition key. Records without one, which earlier releases send, can be in
-any partition. A peek cannot select a partition, so a reader repeats it to find them. Inferred: a
-partition responds only if it has a message at or above the requested sequence number.
+Records therefore have a partition key. Records that releases up to 0.3.0 have stored without one
+can be in any partition. A peek cannot select a partition, so a reader repeats it to find them.
+Inferred: a partition responds only if it has a message at or above the requested sequence number.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -51,8 +50,6 @@ def test_a_record_has_a_ttl_and_is_not_a_topology_change(
     assert (driver.topology.version(), driver.topology.load()) == (version, {})
     stored = plain_client.get(f"KV_{bucket_name(driver.prefix)}", 1)
     assert stored.headers == {"Nats-TTL": str(seconds + 60)}
-    with pytest.raises(json.JSONDecodeError):  # released clients skip such values
-        json.loads(stored.data)
 
 
 def test_a_bucket_without_ttls_has_no_registry_but_stores_the_topology(

@@ -78,7 +78,7 @@ class RetiredStorage:
         topology, vhost = self._vhost.topology, self._vhost
         self._exclusive = self._exclusive - levels
         topology.refresh(True)
-        declared = backend_queue_names(vhost)  # earlier releases leave the marker when they declare
+        declared = backend_queue_names(vhost)  # a stored marker can be stale
         for level in levels & vhost.retired:
             if level not in declared:
                 self._driver.delete(level)
