@@ -14,6 +14,7 @@ from minibroker_client.backends.core import (
     fetch_scheduler,
     lease_table,
     missing_queues,
+    publishing,
     shared,
     topology,
     topology_cache,
@@ -38,7 +39,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     parts = topology_cache, write_batch, fetch_scheduler, lease_table, missing_queues
     usage = queue_lifetime, registration, temporary, topology
-    for module in (backend_connection, shared, backend_channel, expiry, *parts, *usage):
+    for module in (backend_connection, shared, backend_channel, publishing, expiry, *parts, *usage):
         monkeypatch.setattr(module, "time", clock)
     return clock
 
