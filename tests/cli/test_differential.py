@@ -140,7 +140,7 @@ def test_an_unreachable_broker_exits_with_2(capsys: Capture, program: Path) -> N
     ("saved", "expected"),
     [
         ("[]", "program.json: invalid program"),
-        ("{", "program.json: Expecting"),
+        ("{", "program.json: line 1, column 2: Expecting"),
         (
             '{"operations": [{"on": ["a", 1], "do": "tx.select"}]}',
             "program.json: invalid operation",
