@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -58,7 +58,7 @@ def _parameters(text: str) -> dict[str, str]:
     headers = Message()
     headers["content-type"] = text
     try:
-        pairs = headers.get_params([])[1:]
+        pairs: Sequence[tuple[str, str | tuple[str, ...]]] = headers.get_params([])[1:]
     except (TypeError, ValueError):  # malformed RFC 2231 continuations, such as `a*0=x; a*=y`
         return {}
     # An RFC 2231 value is a tuple of its character set, language and text.

@@ -312,6 +312,10 @@ class SerializerRegistry:
         """Return the content type and the encoding with which a body is decoded."""
         if content_type in self.type_to_name:
             return content_type, content_encoding
+        self.discover()
+        text = str(content_type)  # An in-process broker accepts properties of any type.
+        if ";" not in text and text.strip().lower() not in self._spellings:
+            return content_type, content_encoding  # a fast path for types such as image/png
         kind = self._match(content_type)
         if content_encoding in _NO_CHARSET and kind not in self._decoders:
             return kind, content_encoding
