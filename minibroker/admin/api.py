@@ -6,6 +6,8 @@ The commands work without any extras installed.
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Mapping
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
@@ -15,9 +17,10 @@ from minibroker_client.settings.options import BACKENDS, family_of
 from minibroker_client.transport import scheme_of
 
 from ..common.file_urls import from_kombu_url, is_file_url
+from ..common.protocol_number import check_peer
 from ..common.urls import SOCKET_SCHEMES, is_url, read_url
 from ..errors import LogCorrupt, LogError, LogLocked, describe_corruption
-from .http_api import VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
+from .http_api import TIMEOUT, VHOST_SCOPED, HttpApi, NotFound, RequestRejected, Unreachable
 
 if TYPE_CHECKING:
     from .directory import DataDirectory
@@ -45,6 +48,11 @@ BACKEND_COMMANDS = ("queues", "peek", "publish", "purge", "move", "requeue")
 """The commands that also accept the URL of a backend."""
 JOB_COMMANDS = ("jobs", "delayed", "cancel", "retry", "discard")
 """The commands that also accept the URL of PostgreSQL."""
+EXTENSIONS = re.compile(
+    r"\w+ /api/(celery|client-errors|definitions-preview|history|inactive-settings)\b.*"
+    r"|POST /api/(queues|exchanges)/[^/]+/[^/]+/(?!(actions|get|publish)\b).*"
+)
+"""The requests that RabbitMQ lacks, which require a MiniBroker with the same protocol number."""
 
 
 def chosen_url(url: str | None) -> str:
@@ -77,6 +85,7 @@ class Api(HttpApi):
     _failures = (*HttpApi._failures, LogError)
     project: Project | None = None
     """The project of `minibroker up`, if its broker is used."""
+    _is_release_checked = False
     is_backend = False
     """Whether the URL is a backend's, which has no virtual hosts and counts reads as deliveries."""
     missing_queue_text = (
@@ -163,6 +172,32 @@ class Api(HttpApi):
         size: int = limits["max_message_size"]
         in_base64: int = (limits["max_request_size"] - other_bytes) // 4 * 3
         return size if self.directory is not None else min(size, in_base64)
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        content: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = TIMEOUT,
+    ) -> tuple[int, str, bytes]:
+        """Send a raw request, after checking the server's release if the request is an extension.
+
+        Raises `Unreachable`, also for an incompatible release.
+        """
+        # A directory's handshake includes the check.
+        if self.directory is None and EXTENSIONS.fullmatch(f"{method} {path}"):
+            self._check_release()
+        return super().send(method, path, content, headers, timeout)
+
+    def _check_release(self) -> None:
+        if self._is_release_checked:
+            return
+        with suppress(RequestRejected):  # the actual request reports a missing permission
+            overview = self.get("overview")
+            if isinstance(overview, dict) and "minibroker_version" in overview:
+                check_peer("broker", overview, Unreachable)
+            self._is_release_checked = True
 
     def _use_server(self, url: str) -> None:
         parts = read_url(url)

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from ..common.protocol_number import check_peer
 from ..errors import (
     AMQPError,
     ChannelException,
@@ -21,6 +22,7 @@ from ..errors import (
     CommandInvalid,
     DiscardCounter,
     NotAllowed,
+    PreconditionFailed,
     SyntaxInvalid,
 )
 from ..jobs.names import WORKER_TAG_PREFIX
@@ -670,9 +672,12 @@ def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 
-def _job_request(
-    channel: ServerChannel, method: spec.JobsList | spec.JobsCancel | spec.JobsRequest
-) -> None:
+def _retired_job_request(_channel: ServerChannel, _: spec.JobsList | spec.JobsCancel) -> None:
+    """Close only the channel, because the client would repeat its request on a new connection."""
+    check_peer("client", {}, PreconditionFailed)  # the sender has no protocol number
+
+
+def _job_request(channel: ServerChannel, method: spec.JobsRequest) -> None:
     connection = channel.connection
 
     def respond(outcome: list[MethodRecord] | AMQPError) -> None:
@@ -691,8 +696,8 @@ HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
     spec.BasicGet: _get,
     spec.ChannelClose: _close,
     spec.ChannelFlow: _flow,
-    spec.JobsCancel: _job_request,
-    spec.JobsList: _job_request,
+    spec.JobsCancel: _retired_job_request,
+    spec.JobsList: _retired_job_request,
     spec.JobsRequest: _job_request,
     spec.TxCommit: _tx_commit,
 }

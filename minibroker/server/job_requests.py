@@ -1,4 +1,4 @@
-"""Answers `jobs.request`, `jobs.list` and `jobs.cancel`, in AMQP 0-9-1 and the native protocol.
+"""Answers `jobs.request`, in AMQP 0-9-1 and the native protocol.
 
 A request can read many messages and wait for the disk, so it runs in a thread and not in the
 server's event loop. Source: docs/reference/native-protocol.md.
@@ -21,7 +21,6 @@ from ..wire.job_pages import pack_page
 from ..wire.native import pack
 from .protocol import ServerConnection
 
-Method: TypeAlias = spec.JobsRequest | spec.JobsList | spec.JobsCancel
 Respond: TypeAlias = Callable[[list[spec.MethodRecord] | AMQPError], None]
 MAX_PENDING = 100
 """The number of unanswered requests that one connection may have."""
@@ -38,11 +37,11 @@ class JobRequests:
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
-        self._pending: deque[tuple[Channel, Method, JobRequest, Respond]] = deque()
+        self._pending: deque[tuple[Channel, JobRequest, Respond]] = deque()
         self.is_paused = False
         """Whether requests are waiting for the client to read its replies."""
 
-    def submit(self, channel: Channel, method: Method, respond: Respond) -> None:
+    def submit(self, channel: Channel, method: spec.JobsRequest, respond: Respond) -> None:
         """Start a request. Requires the broker lock, which is also held when `respond` is called.
 
         Raises `AMQPError` if the request is rejected.
@@ -53,7 +52,7 @@ class JobRequests:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:
             self._start()
-        self._pending.append((channel, method, request, respond))
+        self._pending.append((channel, request, respond))
 
     def resume(self) -> None:
         """Continue with the waiting requests, after the connection's output has been taken."""
@@ -78,8 +77,8 @@ class JobRequests:
                 if self._connection.full:
                     self.is_paused = True
                     return
-                channel, method, request, respond = self._pending[0]
-            outcome = [] if channel.closed else self._outcome(channel.vhost.name, method, request)
+                channel, request, respond = self._pending[0]
+            outcome = [] if channel.closed else self._outcome(channel.vhost.name, request)
             with lock:
                 self._pending.popleft()
                 has_more = bool(self._pending)
@@ -87,12 +86,10 @@ class JobRequests:
                     respond(outcome)
                     self._connection.wake()
 
-    def _outcome(
-        self, vhost: str, method: Method, request: JobRequest
-    ) -> list[spec.MethodRecord] | AMQPError:
+    def _outcome(self, vhost: str, request: JobRequest) -> list[spec.MethodRecord] | AMQPError:
         try:
             result = self._connection.broker.contents._run_job_request(request, vhost)
-            return self._replies(method, result)
+            return self._replies(result)
         except AMQPError as error:
             return error
         except (KeyError, TypeError, ValueError) as error:
@@ -101,9 +98,7 @@ class JobRequests:
             self._connection.broker._model.on_error("handling a job request", error)
             return InternalError("internal broker error; see the broker's log for details")
 
-    def _replies(self, method: Method, result: JobResult) -> list[spec.MethodRecord]:
-        if isinstance(method, spec.JobsCancel):
-            return [spec.JobsCancelOk(bool(result))]
+    def _replies(self, result: JobResult) -> list[spec.MethodRecord]:
         data = (
             pack_page(listed_jobs(result), result.next)
             if isinstance(result, Peek)
@@ -111,16 +106,11 @@ class JobRequests:
         )
         size = min(self._connection.frame_max or MAX_PART, MAX_PART) - PART_OVERHEAD
         *parts, last = (data[start : start + size] for start in range(0, len(data), size))
-        reply = spec.JobsListOk if isinstance(method, spec.JobsList) else spec.JobsRequestOk
-        return [*map(spec.JobsPart, parts), reply(last)]
+        return [*map(spec.JobsPart, parts), spec.JobsRequestOk(last)]
 
 
-def _parse(method: Method) -> JobRequest:
+def _parse(method: spec.JobsRequest) -> JobRequest:
     """Convert a method to a request. Raises `PreconditionFailed` if it is invalid."""
-    if isinstance(method, spec.JobsCancel):
-        return JobRequest("cancel", method.queue, method.message_id)
-    if isinstance(method, spec.JobsList):
-        method = spec.JobsRequest("list", method.queue, "", "delayed", method.limit, method.after)
     try:
         return JobRequest(
             cast("Operation", method.operation), method.queue, method.message_id,

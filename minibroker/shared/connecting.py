@@ -65,7 +65,8 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
 
     Raises:
         LogLocked: Another process has the directory open without sharing it.
-        LogError: The broker could not start. The message gives the cause.
+        LogError: The broker could not start, or runs an incompatible release. The message gives
+            the cause.
         OSError: The directory is not writable.
         TimeoutError: The broker did not answer in time.
         ValueError: An option is invalid.

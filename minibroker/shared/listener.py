@@ -15,7 +15,8 @@ from threading import Thread
 from typing import Any, Protocol
 
 from ..common.descriptors import ensure_spare_descriptors
-from ..common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
+from ..common.directory_options import DirectoryOptions
+from ..common.protocol_number import ANNOUNCEMENT, check_peer
 from ..core.broker import CoreBroker
 from ..errors import LogError, LogLocked
 from ..server.accepting import RETRY_DELAY, new_accept_outage
@@ -213,7 +214,7 @@ class DirectoryListener:
             return
         self.accepted += 1
         self._clients = {sock, *self._open_clients()}
-        await loop.sock_sendall(sock, handshake.encode({"applied": [*DIRECTORY_OPTIONS]}))
+        await loop.sock_sendall(sock, handshake.encode({}))
         if service == "broker":
             await self._server._serve_directory_client(sock)
         elif service == "backup":
@@ -227,7 +228,7 @@ class DirectoryListener:
     async def _authenticate(self, sock: socket.socket) -> dict[str, Any]:
         """Return the client's request. Raises `PermissionError` if it has not created the proof."""
         loop, challenge = self._server.loop, secrets.token_hex(16)
-        await loop.sock_sendall(sock, handshake.encode({"challenge": challenge}))
+        await loop.sock_sendall(sock, handshake.encode({"challenge": challenge, **ANNOUNCEMENT}))
         line = b""
         try:
             while not line.endswith(b"\n") and len(line) < handshake.MAX_LINE:
@@ -259,6 +260,8 @@ class DirectoryListener:
     async def _admit(self, request: dict[str, Any], sock: socket.socket) -> str:
         """Prepare the requested service and return its name. Raises the reason to reject it."""
         service = request.get("service")
+        if service not in handshake.STABLE_SERVICES:
+            check_peer("client", request, LogError)
         if service in {"stop", "stop-if-idle"}:
             await self._stop(service == "stop")
             return "stop"

@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from minibroker import Broker, shared
+from minibroker.common.protocol_number import ANNOUNCEMENT
 from minibroker.errors import LogLocked
 from minibroker.shared import handshake, listener
 from minibroker_client import Connection, aio
@@ -227,7 +228,7 @@ def test_a_program_on_a_stale_port_is_not_trusted(directory):
     def pretend():
         sock, _ = impostor.accept()
         with sock:
-            sock.sendall(handshake.encode({"challenge": "0" * 32}))
+            sock.sendall(handshake.encode({"challenge": "0" * 32, **ANNOUNCEMENT}))
             sock.recv(1000)
             sock.sendall(handshake.encode({}))
 

@@ -6,6 +6,7 @@ from subprocess import PIPE
 
 import pytest
 
+from minibroker.common.protocol_number import ANNOUNCEMENT
 from minibroker.shared import handshake
 
 from ..support.waiting import wait_until
@@ -72,6 +73,6 @@ def test_the_receipt_of_an_earlier_broker_is_not_trusted(tmp_path):
     with client, server:
         proof = handshake.proof_path(tmp_path, "0" * 32, client.getpeername())
         handshake.receipt_path(proof).touch()
-        server.sendall(handshake.encode({"challenge": "0" * 32}))
+        server.sendall(handshake.encode({"challenge": "0" * 32, **ANNOUNCEMENT}))
         with pytest.raises(ConnectionError, match="earlier broker"):
             handshake.perform(client, tmp_path, {"service": "broker"})

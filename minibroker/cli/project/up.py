@@ -9,6 +9,7 @@ from dataclasses import asdict
 from typing import Any
 
 from ...admin.projects import Project
+from ...common.protocol_number import UPGRADE_PROJECT, check_peer
 from ...common.userfiles import absolute_path
 from ...container.project import control
 from ...container.project.broker import ProjectBroker
@@ -139,9 +140,11 @@ def _port_conflicts(config: ServeConfig) -> list[str]:
 
 def _unapplied_changes(project: Project, given: Mapping[str, Any]) -> list[str]:
     """Compare a running broker with the one that its command would start now."""
+    try:
+        check_peer("broker", project.run, ValueError, UPGRADE_PROJECT)
+    except ValueError as error:
+        return [str(error)]
     advice = "to apply that, run `minibroker down` and start it again"
-    if not project.command:
-        return ["it runs an earlier version of MiniBroker; to upgrade it, run `down` and `up`"]
     stored, notices = StoredCommand(**project.command), []
     if to_words({**given, "rabbitmq_service": None}) and key_of(given) != stored.key:
         notices.append(f"it was started with other options; {advice}")

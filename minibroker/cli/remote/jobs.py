@@ -106,8 +106,7 @@ def _request(api: Api, options: Namespace, verb: str, body: dict[str, Any]) -> A
     except NotFound:
         api.get(*path)  # raises if the queue is missing
         raise RequestRejected(
-            f"{api.address} is RabbitMQ or an older MiniBroker, which lacks this command. "
-            "Upgrade MiniBroker, and restart the programs that share a data directory"
+            f"{api.address} is RabbitMQ, and this command requires MiniBroker"
         ) from None
 
 

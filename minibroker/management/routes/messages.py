@@ -176,7 +176,7 @@ class _Search:
         return self.criteria.matches(message)
 
     def response_fields(self) -> Row:
-        """Count the matches without a time. Clients also detect an older broker by this field."""
+        """Count the matches whose publish time is unknown."""
         return {"undated": self._undated} if self.criteria.query or self.criteria.period else {}
 
 
@@ -330,7 +330,6 @@ RESOURCES = (
     Resource(QUEUE + "/move", {"POST": partial(_send, copy=False)}, SEND, _source_and_target),
     Resource(QUEUE + "/copy", {"POST": partial(_send, copy=True)}, SEND, _source_and_target),
     Resource(QUEUE + "/requeue", {"POST": partial(_requeue, dry_run=False)}, REQUEUE),
-    # Not a field of `requeue`, which an older broker would ignore.
     Resource(QUEUE + "/requeue-plan", {"POST": partial(_requeue, dry_run=True)}, REQUEUE),
     Resource(QUEUE + "/delete", {"POST": _delete}, READ, _source_and_numbers),
     Resource(EXCHANGE + "/peek", {"POST": _peek}, READ_HELD, _validate_peek),

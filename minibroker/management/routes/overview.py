@@ -9,6 +9,7 @@ from dataclasses import asdict
 from operator import itemgetter
 from urllib.parse import parse_qs
 
+from ...common.protocol_number import ANNOUNCEMENT
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
@@ -36,6 +37,7 @@ def _overview(request: ApiRequest) -> object:
     vhosts = counted_vhosts(request, "queue_totals")
     row: Row = {
         "minibroker_version": __version__,
+        **ANNOUNCEMENT,
         **({"minibroker_blocked": reason} if (reason := request.broker.blocked) else {}),
         "management_version": profile.version,
         "rates_mode": "basic",

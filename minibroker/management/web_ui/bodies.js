@@ -69,18 +69,6 @@ function hexDump(bytes) {
   return lines.join("\n");
 }
 
-// Returns a message's decoded content. An older broker sends only the payload.
-function contentOf(message) {
-  if (message.content) return message.content;
-  const isText = message.payload_encoding !== "base64";
-  return {
-    format: message.payload_bytes === 0 ? "empty" : isText ? "text" : "binary",
-    text: isText ? message.payload : null,
-    base64: isText ? null : message.payload,
-    truncated: !hasWholePayload(message),
-  };
-}
-
 export function hasWholePayload({ payload, payload_encoding: encoding, payload_bytes: length }) {
   return (encoding === "base64" ? fromBase64(payload) : new TextEncoder().encode(payload)).length === length;
 }
@@ -88,7 +76,7 @@ export function hasWholePayload({ payload, payload_encoding: encoding, payload_b
 export class Body {
   constructor(page, message) {
     this.page = page;
-    this.content = contentOf(message);
+    this.content = message.content;
     this.storedSize = message.payload_bytes;
     this.isJson = ["json", "msgpack"].includes(this.content.format);
     this.set({ isRaw: false, isComplete: false });

@@ -70,10 +70,7 @@ export class MessageActions {
   }
 
   async requeue(amount, numbers) {
-    // An older broker has no plan. If the queue is missing instead, the requeue reports that.
-    const plan = await call("POST", `${this.apiPath}/requeue-plan`, { numbers }).catch((error) => {
-      if (error.status !== 404) throw error;
-    });
+    const plan = await call("POST", `${this.apiPath}/requeue-plan`, { numbers });
     if (document.querySelector("dialog[open]")) return; // a double click
     const columns = [
       { title: "Target queue", cell: (each) => nameText(each.queue) },
@@ -81,8 +78,8 @@ export class MessageActions {
     ];
     dialogForm({
       title: `Requeue ${amount} from ${this.queue}?`,
-      text: plan ? "Each message returns to the queue in which it failed." : "This version of the broker returns each message to the first queue that dead-lettered it.",
-      details: plan && [
+      text: "Each message returns to the queue in which it failed.",
+      details: [
         table({ label: "Target queues", columns, rows: plan.targets, empty: "No message can be requeued." }),
         plan.left.map((each) => callout("warn", `${count(each.count, "message")} will stay: ${each.reason}.`)),
       ],

@@ -53,8 +53,7 @@ export class MessageFilters {
   // The filters as API parameters. The time range includes the whole of its last second.
   get values() {
     const { search, from, until, ...rest } = this.entered;
-    const text = /^\w[\w@.-]*$/.test(search) ? { search } : { query: search }; // older brokers have only `search`
-    return { ...rest, ...(search && text), ...(from && { from: milliseconds(from, 0) }), ...(until && { until: milliseconds(until, 999) }) };
+    return { ...rest, ...(search && { query: search }), ...(from && { from: milliseconds(from, 0) }), ...(until && { until: milliseconds(until, 999) }) };
   }
 
   get isActive() {

@@ -103,13 +103,10 @@ export class Messages {
           this.stamp = null; // the user opened a message during the request
           break;
         }
-        if ((fields.query || fields.from || fields.until) && response.undated === undefined) {
-          throw new Error("This search requires a newer version of the broker.");
-        }
         scan.undated += response.undated ?? 0;
         rows = [...rows, ...response.messages];
         after = this.next = response.next;
-        scan.scanned += response.scanned ?? 0;
+        scan.scanned += response.scanned;
         scan.requests += 1;
         this.setRows(rows);
       } while (after !== null && rows.length < PAGE_SIZE);

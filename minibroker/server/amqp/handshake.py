@@ -11,6 +11,7 @@ import platform
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ...common.protocol_number import ANNOUNCEMENT
 from ...errors import NotAllowed
 from ...jobs.features import FEATURES
 from ...model.jobs import job_features
@@ -79,7 +80,7 @@ def handle_protocol_header(connection: AMQPConnection, header: bytes) -> None:
     profile = connection.broker.profile
     if header in HEADERS:
         features = job_features(connection.broker._model)
-        own = {FEATURES: features, **directory_id(connection)}
+        own = {FEATURES: features, **ANNOUNCEMENT, **directory_id(connection)}
         _start(connection, (0, 9), {**server_properties(profile), **own})
         return
     if header in HEADERS_0_8 and profile.amqp_0_8:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ...common.protocol_number import ANNOUNCEMENT
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
 from ...jobs.features import FEATURES
 from ...model.jobs import native_job_features
@@ -47,6 +48,7 @@ def handle_protocol_header(connection: NativeConnection, header: bytes) -> None:
     hello = {
         **{name: own[name] for name in ("product", "version", "information", "platform")},
         FEATURES: native_job_features(connection.broker._model),
+        **ANNOUNCEMENT,
         "mechanisms": [each for each in connection.authenticator.mechanisms if each != "ANONYMOUS"],
         "frame_max": settings.native_frame_max,
         "channel_max": settings.channel_max or 0xFFFF,

@@ -496,6 +496,7 @@ class ConfirmSelectOk(NamedTuple):
 # MiniBroker's extension, which a server announces in its properties.
 
 JOBS_CLASS = 0xF000
+# Methods 10 and 20 are decoded only so that the server can ask their sender to upgrade.
 
 
 @_method(JOBS_CLASS, 10, "shortstr short longstr")
@@ -503,11 +504,6 @@ class JobsList(NamedTuple):
     queue: str = ""
     limit: int = 0
     after: bytes = b""
-
-
-@_method(JOBS_CLASS, 11, "longstr")
-class JobsListOk(NamedTuple):
-    data: bytes = b""
 
 
 @_method(JOBS_CLASS, 12, "longstr")
@@ -519,11 +515,6 @@ class JobsPart(NamedTuple):
 class JobsCancel(NamedTuple):
     queue: str = ""
     message_id: str = ""
-
-
-@_method(JOBS_CLASS, 21, "bit")
-class JobsCancelOk(NamedTuple):
-    cancelled: bool = False
 
 
 @_method(JOBS_CLASS, 30, "long")

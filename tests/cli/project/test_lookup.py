@@ -227,4 +227,4 @@ def test_the_ports_of_a_broker_that_0_5_0_has_started_are_known(sh):
     project.save()
     assert project.reloaded().ports == DEFAULT_PORTS
     sh("up")
-    assert "an earlier version" in sh.errors
+    assert "the broker runs an older release" in sh.errors

@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.jobs.headers import is_copy_of_failed_job
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties
@@ -200,10 +199,7 @@ class ProtocolChannel(ReleasedMethods):
 
     def is_exempt(self, properties: Properties) -> bool:
         """Return whether a message may be sent although the broker is blocking publishers."""
-        if self.connection.directory_is_full and (
-            properties.delivery_mode != 2
-            or (not self.directory_id and is_copy_of_failed_job(properties.headers))  # old broker
-        ):
+        if self.connection.directory_is_full and properties.delivery_mode != 2:
             return True
         return self.connection.admits_caller()
 
@@ -575,9 +571,9 @@ class ProtocolChannel(ReleasedMethods):
         match answer:
             case spec.BasicGetEmpty():
                 return None
-            case spec.JobsListOk() | spec.JobsRequestOk():
+            case spec.JobsRequestOk():
                 parts, self._page_parts = self._page_parts, []
-                return type(answer)(b"".join([*parts, answer.data]))
+                return spec.JobsRequestOk(b"".join([*parts, answer.data]))
             case spec.ConfirmSelectOk():
                 self.confirming = True
             case spec.BasicCancelOk():

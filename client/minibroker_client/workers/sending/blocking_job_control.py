@@ -37,7 +37,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
         """
         return self._iterate(JobPages(JobInfo, queue, state, timeout))
@@ -55,7 +55,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ValueError: The ID is empty.
         """
@@ -74,7 +74,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to fetch one page, in seconds.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
@@ -87,7 +87,7 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
         return self._run(lambda client: client.job_counts(queue, timeout=timeout))
@@ -111,7 +111,7 @@ class BlockingJobControl:
             if a consumer has a job with this ID. That job then keeps its retries.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
@@ -133,7 +133,7 @@ class BlockingJobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`, or may not publish.
             PreconditionFailed: The queue is full or missing, so the job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
@@ -152,7 +152,7 @@ class BlockingJobControl:
             `True` once the change is stored. `False` if no failed job has this ID.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
@@ -172,7 +172,7 @@ class BlockingJobControl:
             after a lost connection, this counts only the repetition.
 
         Raises:
-            NotSupported: The URL leads to neither a recent MiniBroker nor PostgreSQL.
+            NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
