@@ -43,7 +43,7 @@ class NativeDeliveryEncoder:
     ) -> None:
         self._shorten = shorten
         self._omit_cluster_id = omit_cluster_id
-        """Whether the client predates the `cluster_id` property and would reject it."""
+        """Whether the client has not asked for the `cluster_id` property in LOGIN."""
         self.max_content_per_frame = frame_max - FRAME_RESERVE
         """Maximum total size in bytes of the bodies and properties in one frame."""
         self.large_body_size = min(self.max_content_per_frame + 1, LARGE_BODY_SIZE)
