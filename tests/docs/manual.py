@@ -33,13 +33,16 @@ class Example:
         return [value for key, _, value in parts if key == name]
 
 
+def is_guide(page: str) -> bool:
+    """Return whether a page such as `"docs/tutorial.md"` is a guide."""
+    name = page.removeprefix("docs/").removesuffix(".md")
+    return name in GUIDE_PAGES or name.rpartition("/")[0] in GUIDE_FOLDERS
+
+
 def guides() -> list[str]:
     """Return the path of each guide page, relative to the repository."""
-    in_folders = (path for each in GUIDE_FOLDERS for path in ROOT.glob(f"docs/{each}/*.md"))
-    return [
-        *(f"docs/{name}.md" for name in GUIDE_PAGES),
-        *sorted(path.relative_to(ROOT).as_posix() for path in in_folders),
-    ]
+    pages = (path.relative_to(ROOT).as_posix() for path in ROOT.glob("docs/**/*.md"))
+    return sorted(filter(is_guide, pages))
 
 
 def read(page: str) -> str:

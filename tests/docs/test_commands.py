@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 THIS_TEST = "tests/docs/test_commands.py"
 SHELL = re.compile(r"^ *```(?:sh|bash|console)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 TOML = re.compile(
-    r"^```toml(?: broker\.toml\n|\n(?=# minibroker serve --config ))(.*?)^```",
+    r"^```toml broker\.toml\n(.*?)^```",
     re.MULTILINE | re.DOTALL,
 )
-"""Matches the server's configuration file, also in the manuals of earlier releases."""
+"""Matches the server's configuration file."""
 COMMAND = re.compile(r"^ *minibroker (?=-|[a-z]+(?: |$))(.*)", re.MULTILINE)
 """Matches a command, but not output such as `minibroker 0.5.0` or `minibroker: error`."""
 SHELL_SYNTAX = re.compile(r"[|&;<>]|\d>")

@@ -7,11 +7,10 @@ again.
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
-from .test_python_blocks import ROOT, blocks_of, pages, servers_of
+from .test_python_blocks import Block, blocks_of, pages, servers_of
 
 pytest_plugins = ["pytester"]
 
@@ -24,13 +23,19 @@ filterwarnings = error
 WITH_FIXTURES = re.compile(r"^def (test_\w+)\([^)]", re.MULTILINE)
 
 
-def suites(root: Path) -> dict[str, str]:
+def suite_of(group: list[Block]) -> str:
+    """Return a group's code if it has such tests, or else an empty string."""
+    code = "\n".join(line for block in group for line in block.code)
+    is_suite = all(block.run for block in group) and not servers_of(group) and fixture_tests(code)
+    return code if is_suite else ""
+
+
+def suites() -> dict[str, str]:
     """Return the code of each group of blocks that has such tests, by module name."""
     found = {}
-    for path in pages(root):
+    for path in pages():
         for group in blocks_of(path.name, path.read_text(encoding="utf-8")):
-            code = "\n".join(line for block in group for line in block.code)
-            if all(block.run for block in group) and not servers_of(group) and fixture_tests(code):
+            if code := suite_of(group):
                 page = re.sub(r"\W", "_", f"{path.parent.name}/{path.stem}")
                 found[f"test_{page}_{group[0].line}"] = code
     return found
@@ -41,11 +46,9 @@ def fixture_tests(code: str) -> list[str]:
     return [name for name in WITH_FIXTURES.findall(code) if code.count(name) == 1]
 
 
-def run_suites(root: Path, pytester, monkeypatch, *options: str) -> None:
-    """Run the tests in the manual below `root`, and check that all of them pass."""
+def run_suites(modules: dict[str, str], pytester, monkeypatch, *options: str) -> None:
+    """Run the tests of the given modules, and check that all of them pass."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # other plugins are slow to load
-    modules = suites(root)
-    assert len(modules) > 5
     pytester.makefile(".ini", pytest=CONFIG)
     pytester.makepyfile(**modules)
     tests = sum(len(re.findall(r"^def test_", code, re.MULTILINE)) for code in modules.values())
@@ -54,7 +57,9 @@ def run_suites(root: Path, pytester, monkeypatch, *options: str) -> None:
 
 @pytest.mark.sample("rabbitmq-4.2")
 def test_documentation_tests_pass(pytester, monkeypatch, profile: str) -> None:
-    run_suites(ROOT, pytester, monkeypatch, f"--minibroker-profile={profile}")
+    modules = suites()
+    assert len(modules) > 5
+    run_suites(modules, pytester, monkeypatch, f"--minibroker-profile={profile}")
 
 
 def test_tests_with_fixtures_are_found() -> None:

@@ -138,10 +138,21 @@ def connected(group: list[Block], urls: dict[str, str]) -> list[Block]:
     return [replace(block, servers=(), code=[next(lines) for _ in block.code]) for block in group]
 
 
-def pages(root: Path = ROOT) -> list[Path]:
+def run_on_servers(group: list[Block], tmp_path_factory, monkeypatch) -> None:
+    """Run a group in an empty namespace of each third-party server that it needs."""
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    with ExitStack() as stack:
+        urls = {
+            name: stack.enter_context(empty_namespace(name, tmp_path_factory.mktemp(name)))
+            for name in servers_of(group)
+        }
+        run(connected(group, urls))
+
+
+def pages() -> list[Path]:
     """Return README.md and the Markdown files in docs/."""
     patterns = "README.md", "docs/**/*.md", "examples/**/*.md"
-    return [path for pattern in patterns for path in sorted(root.glob(pattern))]
+    return [path for pattern in patterns for path in sorted(ROOT.glob(pattern))]
 
 
 GROUPS = [
@@ -175,13 +186,7 @@ def test_the_code_of_the_documentation_runs(group: list[Block]) -> None:
 @pytest.mark.usefixtures("third_party_server", "example_environment")
 @pytest.mark.parametrize("group", [each for each in GROUPS if servers_of(*each.values)])
 def test_the_code_runs_on_its_server(group: list[Block], tmp_path_factory, monkeypatch) -> None:
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    with ExitStack() as stack:
-        urls = {
-            name: stack.enter_context(empty_namespace(name, tmp_path_factory.mktemp(name)))
-            for name in servers_of(group)
-        }
-        run(connected(group, urls))
+    run_on_servers(group, tmp_path_factory, monkeypatch)
 
 
 def test_a_block_that_fails_names_its_page_and_line() -> None:

@@ -67,8 +67,14 @@ def test_the_wrapping_transport_logs_declarations(
 
 
 @pytest.mark.integration
-@pytest.mark.skipif(os.name != "posix", reason="the command is for a POSIX shell")
 def test_the_contract_command_passes_with_the_example_driver(module):
+    run_contract_tests(module)
+
+
+def run_contract_tests(module: Path) -> None:
+    """Run the page's command on the `howto_sqlite.py` in a directory."""
+    if os.name != "posix":
+        pytest.skip("the command is for a POSIX shell")
     [command] = re.findall(r"```console\n\$ (.*?)```", HOWTO.read_text(encoding="utf-8"), re.DOTALL)
     variables = {
         "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
