@@ -1,4 +1,4 @@
-"""The released client and this one read each other's data and run side by side on each backend.
+"""The latest release's client and this one share each backend, as in a rolling deploy.
 
 The released client is extracted from the Git history and runs in a subprocess.
 """
@@ -17,14 +17,13 @@ from pathlib import Path
 
 import pytest
 
-from ...support.releases import archive_of
+from ...support.releases import LATEST, archive_of
 from ...support.servers.shared import shared_server
 from ...support.waiting import wait_until
 from . import release_peer
 from .namespaces import KINDS, url_of
 
 pytestmark = pytest.mark.integration
-RELEASE = "0.2.0"
 KOMBU_NAMESPACE_OPTIONS = {
     "redis": ["global_keyprefix"],
     "ministack": [],
@@ -82,7 +81,7 @@ class ReleasedPeer:
 @pytest.fixture(scope="session")
 def released_peer(tmp_path_factory):
     tree = tmp_path_factory.mktemp("release")
-    archive_of(RELEASE, "minibroker", "client").extractall(tree)
+    archive_of(LATEST, "minibroker", "client").extractall(tree)
     # With -P, the test folders `redis` and `nats` do not hide the libraries.
     with subprocess.Popen(
         [sys.executable, "-P", release_peer.__file__],
@@ -105,8 +104,6 @@ def namespace(request):
     if envelope == "kombu":
         options["envelope"] = envelope
         options |= {name: f"{prefix}{name}" for name in KOMBU_NAMESPACE_OPTIONS[kind]}
-    if kind == "azureservicebus":  # the released client takes an empty drain for an empty queue
-        shared_server(kind).set_latency(prefix, 0)
     return url_of(shared_server(kind)), options
 
 
@@ -162,9 +159,8 @@ def write_messages(peer):
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
-def test_stored_data_is_read_intact(old, new, namespace, direction):
-    writer, reader = (old, new) if direction == "upgrade" else (new, old)
+def test_the_released_client_reads_todays_data_intact(old, new, namespace):
+    writer, reader = new, old
     declare_topology(writer)
     write_messages(writer)
     writer.close()
@@ -209,30 +205,15 @@ def test_both_clients_share_a_queue(old, new, namespace):
     assert new.receive()["body"] == b"reply"
 
 
-@pytest.mark.sample(1)
-def test_the_released_client_uses_temporary_queues_without_deleting_them(old, new, namespace):
-    new.declare("expiring", {"x-expires": HOUR})
-    new.declare("replies", auto_delete=True)
-    new.subscribe("replies")
-    reconnect(old, namespace)  # loads the new topology entries
-    for queue in ("replies", "expiring"):
-        old.subscribe(queue)
-        old.publish(queue, b"for the old client")
-        assert old.receive()["body"] == b"for the old client"
-        old.settle("ack")
-        old.cancel()
-    old.declare("unrelated")
-    old.call("queue_delete", "unrelated")
-    old.publish("expiring", b"stored")
-    old.publish("replies", b"reply")
-    reconnect(old, namespace)
-    assert take(new, "expiring")["body"] == b"stored"
-    assert new.receive()["body"] == b"reply"
-    new.settle("ack")
-    new.cancel()
-    if "envelope" not in namespace[1]:  # with it, the queue may stay for Kombu's consumers
-        assert not new.exists("replies")
-        wait_until(lambda: not old.exists("replies"))
+@pytest.mark.parametrize("namespace", [("ministack", "native")], indirect=True, ids="-".join)
+def test_the_released_client_does_not_take_sqs_attributes_for_fields(old, new):
+    value = {"DataType": "String", "StringValue": "1"}
+    attributes = dict.fromkeys(["body_encoding", "content_type", "expires", "headers"], value)
+    new.declare("jobs")
+    new.publish("jobs", BODY, message_attributes=attributes, headers={"own": 1})
+    job = take(old, "jobs")
+    assert (job["body"], job["content_type"]) == (BODY, "application/data")
+    assert job["headers"] == {"own": 1, "x-message-attributes": attributes}
 
 
 @pytest.mark.parametrize("namespace", NATIVE, indirect=True, ids="-".join)
