@@ -69,7 +69,7 @@ def examples_in(files: dict[str, str]) -> Iterator[Example]:
             yield Example(name, text, _run_orders)
         elif re.fullmatch(r"examples/(?!projects/).*\.py", name):
             yield Example(name, text, run_imports)
-    driver, usage, wrapper = (
+    driver, usage, *_, wrapper = (
         each.text for each in manual.examples_in(files[HOWTO]) if each.language == "python"
     )
     yield Example(f"{HOWTO}:driver", (driver, usage), _run_driver)
