@@ -123,8 +123,6 @@ def error_table() -> str:
         code = getattr(error, "reply_code", 0)
         ends = "channel" if issubclass(error, errors.ChannelException) else "connection"
         meaning = (error.__doc__ or "").split("\n\n")[0].removeprefix(f"{code}: ")
-        if name != error.__name__:
-            meaning = f"Alias of `{error.__name__}`"
         meaning = meaning[:1].upper() + meaning[1:]
         rows.append((f"`{name}`", str(code or ""), ends if code else "", _plain(meaning)))
     return table(("Error", "Code", "Closes", "Meaning"), sorted(rows, key=lambda row: row[1]))

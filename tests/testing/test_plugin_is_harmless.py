@@ -108,14 +108,13 @@ def test_packages_that_were_imported_before_pytest_cause_no_warning(tmp_path):
 
 
 @pytest.mark.integration
-def test_project_can_extend_and_import_the_fixtures(project):
+def test_project_can_extend_the_fixtures(project):
     project.add_conftest(
         "import pytest\n"
-        "from minibroker.testing.plugin import broker_url as imported\n"
         "@pytest.fixture\n"
         "def broker_url(broker_url): return broker_url + '?heartbeat=0'\n"
     )
-    tests = "def test_it(broker_url, imported): assert broker_url == imported + '?heartbeat=0'"
+    tests = "def test_it(broker_url, broker): assert broker_url == broker.url + '?heartbeat=0'"
     project.run(tests).assert_outcomes(passed=1)
 
 

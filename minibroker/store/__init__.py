@@ -1,5 +1,0 @@
-"""The former path of `storage`."""
-
-from . import filesystem
-
-__all__ = ["filesystem"]
