@@ -86,6 +86,7 @@ ON_INSTANCES = {
     "nats_client": "_reading_task _send_unsubscribe _server_info _transport._io_writer",
     "nats_subscription": "_id",
     "pika_connection": "_connection.ioloop _ioloop_thread",
+    "pytestconfig": "_get_unknown_ini_keys _parser._inidict",
     "pytest_plugin_manager": """_inner_hookexec rewrite_hook._marked_for_rewrite_cache
         rewrite_hook._must_rewrite""",
     "pytest_request": """_fixturedef node._fixtureinfo.name2fixturedefs node._instance node._obj
