@@ -60,8 +60,7 @@ IN_MODULES = {
 """The attribute paths in each module."""
 ON_INSTANCES = {
     "amqp_channel": "_confirm_selected _pending connection._transport",
-    "argument_parser": """_action_groups _actions _check_value _get_option_tuples
-        _option_string_actions""",
+    "argument_parser": "_action_groups _actions _check_value _option_string_actions",
     "asyncio_handle": "_context",
     "asyncio_loop": "_ready _transports",
     "asyncio_runner": "_loop",

@@ -9,7 +9,9 @@ from ...container.rabbitmq_tools.launchers import TOOLS, install
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(
-        prog=f"python -m {__package__}", description=f"Install {', '.join(TOOLS)}."
+        prog=f"python -m {__package__}",
+        description=f"Install {', '.join(TOOLS)}.",
+        allow_abbrev=False,
     )
     parser.add_argument("directory", type=Path, help="directory for the executable files")
     parser.add_argument(
