@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from pathlib import Path
@@ -17,7 +16,6 @@ _URL = re.compile(r"\s*(?:(?:minibroker\+)?file:|(?P<other>[a-z][a-z0-9+.-]+)://
 """The start of a URL. A single letter is a Windows drive, not a scheme."""
 _DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
 _WINDOWS = os.name == "nt"
-logger = logging.getLogger(__name__)
 
 
 def absolute_path(name: str) -> str:
@@ -54,17 +52,16 @@ def directory_of(path_or_url: str) -> str:
     """Return the directory that a command's argument names: a path, or a client's `file:` URL.
 
     Raises:
-        ValueError: The URL is invalid, has no path, or has another scheme.
+        ValueError: The URL is invalid or ambiguous, has no path, or has another scheme.
     """
-    is_absolute_url = from_kombu_url(path_or_url).lower().startswith("file:/")
-    return (_parse_directory_url if is_absolute_url else _parse_location)(path_or_url)[0]
+    return _parse_location(path_or_url)[0]
 
 
 def data_directory(path_or_url: str) -> str:
     """Return the directory that a broker is to use, and warn about the options in a `file:` URL.
 
     Raises:
-        ValueError: The URL is invalid, has no path, or has another scheme.
+        ValueError: The URL is invalid or ambiguous, has no path, or has another scheme.
     """
     directory, query = _parse_location(path_or_url)
     if ignored := [name for name, _ in query if name != "shared"]:
@@ -76,25 +73,19 @@ def _parse_location(text: str) -> tuple[str, list[tuple[str, str]]]:
     url = _URL.match(text)
     if url is None:
         return expand_home(text), []
-    if os.path.lexists(text):  # earlier releases created such directories, which may hold messages
-        path = absolute_path(text)
-        logger.warning(
-            "%s is used as a local path, not as a URL, because %s exists. Write ./%s instead",
-            *(text, os.path.normpath(path), text),
+    if os.path.lexists(text):  # choosing either meaning could hide the messages of the other
+        raise ValueError(
+            f"{text} is both a URL and the name of {os.path.normpath(absolute_path(text))}: write "
+            f"./{text} to use that directory, or move it away to use the URL"
         )
-        return path, []
     if url["other"]:
         raise ValueError(
             f"{url['other']}:// URLs are not supported for a data directory: "
             "use a local path or a file: URL"
         )
-    return _parse_directory_url(text)
-
-
-def _parse_directory_url(url: str) -> tuple[str, list[tuple[str, str]]]:
-    directory, query = parse_file_url(from_kombu_url(url))
+    directory, query = parse_file_url(from_kombu_url(text))
     if not directory:
-        raise ValueError(f"{url} does not name a directory")
+        raise ValueError(f"{text} does not name a directory")
     return directory, query
 
 
@@ -107,7 +98,8 @@ def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[
     start a query string. The directory is empty if the URL has no path or names the root.
 
     Raises:
-        ValueError: The URL is ambiguous, like `file://a/b`, or names a drive outside Windows.
+        ValueError: The URL is ambiguous, like `file://a/b`, is not UTF-8, or names a drive outside
+            Windows.
     """
     path, *rest = _QUERY.split(url.strip("\r\n\t").lstrip()[5:], maxsplit=1)
     query = parse_qsl("".join(rest))
@@ -130,15 +122,11 @@ def _decode_path(path: str) -> str:
     try:
         return unquote(path, errors="strict")
     except UnicodeDecodeError:
-        # Existing data is stored under the name with replacement characters, so it must not change.
-        replaced = unquote(path)
-        logger.warning(
-            "the path %r in a file: URL is not UTF-8, so the directory %a is used instead, which "
-            "other such URLs may share; choose a directory with a UTF-8 name",
-            path,
-            replaced,
-        )
-        return replaced
+        replaced = quote(unquote(path), safe="/:")
+        raise ValueError(
+            f"the path {path} in a file: URL is not UTF-8; choose another directory, or write "
+            f"{replaced} if an earlier release has stored messages for this URL"
+        ) from None
 
 
 def _without_host(path: str) -> str:

@@ -82,10 +82,13 @@ def test_path_with_a_colon_is_not_a_url(path):
 
 @requires("colons in file names")
 @pytest.mark.parametrize("name", ["s3://bucket/monday", "file:old", "file:///old"])
-def test_existing_directory_that_is_named_like_a_url_stays_reachable(name, tmp_path, caplog):
+def test_directory_that_is_named_like_a_url_must_be_given_as_a_path(name, tmp_path, capsys):
     saved = prepare(tmp_path / name, 2)
-    with Broker(data=name) as broker:
+    with pytest.raises(ValueError, match=f"write ./{name} to use that directory"):
+        Broker(data=name)
+    assert main(["log", "check", name]) == 2
+    assert f"write ./{name}" in capsys.readouterr().err
+    with Broker(data=f"./{name}") as broker:
         broker.snapshot("copy")
     assert stored(tmp_path / "copy") == saved
-    assert f"./{name}" in caplog.text
     assert main(["log", "check", f"./{name}"]) == 0
