@@ -11,4 +11,5 @@ def test_the_cluster_name_is_listed_only_while_it_is_set(api):
     assert is_listed()
     assert api("DELETE", "/global-parameters/cluster_name").status == 204
     assert not is_listed()
+    assert api("DELETE", "/global-parameters/cluster_name").status == 404
     assert api.get("/cluster-name") == default

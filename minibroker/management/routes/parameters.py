@@ -107,8 +107,7 @@ def _put_global(request: ApiRequest) -> object:
 
 
 def _delete_global(request: ApiRequest) -> None:
-    if request.names["name"] != "cluster_name":  # released versions always accept its deletion
-        _global_parameter(request)  # raises 404 if it does not exist
+    _global_parameter(request)  # raises 404 if it does not exist
     request.broker._store_parameter("", request.names["name"], None, vhost=None)
 
 
