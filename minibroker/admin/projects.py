@@ -43,7 +43,10 @@ class Project:
     name: str = ""
     """`COMPOSE_PROJECT_NAME` at the first start, which separates the projects of one directory."""
     name_in_env_file: str | None = None
-    """The project's name if an environment file sets it, or else empty. 0.5.0 left it `None`."""
+    """The project's name if an environment file sets it, or else empty.
+
+    It is `None` in a new record and in one of version 0.5.0, until the next start stores it.
+    """
     own_data: dict[str, str] = field(default_factory=dict)
     """The data directories that `up` has chosen, which are the only ones that `down -v` deletes.
 

@@ -120,7 +120,7 @@ def _home(files: list[Path], root: Path | None) -> Path:
     """Return the project directory. A repository below the Compose file has its own project.
 
     That does not apply if `COMPOSE_FILE` names the file, or if the enclosing project was last
-    started from the repository, with `--compose` or by version 0.5.0.
+    started from the repository, as with `--compose`.
     """
     compose_directory = files[0].parent.resolve()
     if root is None or compose_directory not in root.parents:
