@@ -11,9 +11,8 @@ import operator
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from decimal import Decimal
 
-from ...wire.as_json import Json, bytes_to_json
+from ...wire.as_json import Json
 
 _DEFAULTS = {"arguments": {}, "properties": {}, "body": "", "times": 1, "more": False, "raw": False}
 _TABLES = {"arguments", "headers"}
@@ -68,8 +67,10 @@ class Operation:
                     f"operation {data!r} has unknown fields; valid fields: {sorted(known)}"
                 )
             rest = {name: data[name] for name in _DEFAULTS if name in data}
-            for name in rest.keys() & {"arguments", "properties"}:
-                rest[name] = _upgrade_tables(rest[name])
+            fields = {**data.get("arguments", {}), **data.get("properties", {})}
+            for name in _TABLES & fields.keys():
+                if not isinstance(fields[name], dict):
+                    raise ValueError(f"invalid operation {data!r}: {name} must be an object")
         except (AttributeError, KeyError, TypeError) as error:
             raise ValueError(f"invalid operation {data!r}: {error}") from None
         return cls(connection, channel, method, **rest)
@@ -135,32 +136,6 @@ class Program:
             each.arguments.get("arguments", {}).get("x-queue-type") == "quorum"
             for each in self.operations
         )
-
-
-def _upgrade_tables(fields: dict[str, Json]) -> dict[str, Json]:
-    """Convert tables from the older saved format: a list of names with type letter and value."""
-    return {name: _table(each) if name in _TABLES else each for name, each in fields.items()}
-
-
-def _table(saved: Json) -> Json:
-    return {name: _value(*each) for name, each in saved} if isinstance(saved, list) else saved
-
-
-def _value(letter: str, value: Json) -> Json:
-    if letter in "ItdV":
-        return value
-    if letter == "A":
-        return [_value(*each) for each in value]
-    if letter == "F":
-        return _table(value)
-    if letter == "D":
-        return {"$D": str(Decimal(value[1]).scaleb(-value[0]))}
-    if letter == "x":
-        return {"$x": bytes_to_json(bytes.fromhex(value))}
-    if letter == "S":
-        raw = value.encode("utf-8", "surrogateescape")
-        return value if raw == value.encode("utf-8", "ignore") else {"$S": bytes_to_json(raw)}
-    return {f"${letter}": value}
 
 
 _SERVER_GENERATED = re.compile(

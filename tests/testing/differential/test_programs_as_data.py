@@ -30,20 +30,6 @@ def test_program_round_trips_through_json() -> None:
     }
 
 
-def test_program_in_the_older_saved_format_is_equal() -> None:
-    headers = [
-        ["n", ["I", 1]], ["s", ["S", "caf\u00e9"]], ["odd", ["S", "\udcff"]], ["b", ["b", 1]],
-        ["x", ["x", "00ff"]], ["d", ["D", [2, 150]]], ["a", ["A", [["V", None], ["F", []]]]],
-    ]  # fmt: skip
-    operation = {"on": [0, 1], "do": "basic.publish", "properties": {"headers": headers}}
-    assert Program.from_json({"operations": [operation]}).operations[0].properties == {
-        "headers": {
-            "n": 1, "s": "caf\u00e9", "odd": {"$S": "/w=="}, "b": {"$b": 1}, "x": {"$x": "AP8="},
-            "d": {"$D": "1.50"}, "a": [None, {}],
-        }
-    }  # fmt: skip
-
-
 @pytest.mark.parametrize(
     "shown",
     [
@@ -53,6 +39,7 @@ def test_program_in_the_older_saved_format_is_equal() -> None:
         {"operations": [{"on": [1], "do": "tx.select"}]},
         {"operations": [{"on": [0, 1]}]},
         {"operations": [{"on": [0, 1], "do": "tx.select", "if": 1}]},
+        {"operations": [{"on": [0, 1], "do": "basic.publish", "properties": {"headers": []}}]},
     ],
 )
 def test_invalid_program_is_rejected(shown: object) -> None:
