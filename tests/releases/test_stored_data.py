@@ -58,13 +58,13 @@ def python(installed, tmp_path):
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
 
-    def run(release, *arguments):
+    def run(release, *arguments, status=0):
         done = subprocess.run(
             [sys.executable, "-P", *arguments], cwd=folder, stdin=subprocess.DEVNULL,
             env=variables | (installed(release) if release else {}),
             capture_output=True, text=True, timeout=TIMEOUT, check=False,
         )  # fmt: skip
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == status, done.stdout + done.stderr
         return done.stdout
 
     return run
@@ -257,4 +257,9 @@ def test_exploration_baseline(release, python, tmp_path):
     python(release, *run_tests, "--minibroker-update-baseline")
     baseline = json.loads((tmp_path / "shop/minibroker-baseline.json").read_bytes())
     assert {each["subject"] for each in baseline["findings"]} == {"orders", "invoices", "mail"}
+    if release in {"0.4.0", "0.5.0"}:  # they listed the hang as an ignored nack
+        output = python(None, *run_tests, "--minibroker-explore", status=1)
+        assert "1 problem found, 2 accepted" in output
+        assert "run again with --minibroker-update-baseline" in output
+        python(None, *run_tests, "--minibroker-update-baseline")
     assert "3 accepted" in python(None, *run_tests, "--minibroker-explore")

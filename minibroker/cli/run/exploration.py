@@ -106,7 +106,7 @@ def _conclude(
             raise OptionError(f"cannot write the baseline {baseline.path}: {error}") from None
         print(f"wrote {pluralize(baseline.entries, 'finding')} to {baseline.path}")
     elif not given["case"]:
-        summary.write_fixed(baseline, UPDATE_BASELINE)
+        summary.write_baseline_changes(baseline, UPDATE_BASELINE)
     return int(result.has_problem or not result.explored)
 
 

@@ -53,16 +53,11 @@ class Baseline:
         A name may be constant within a process, but not across them. An entry therefore also
         applies in the tests that it lists if its subject no longer occurs there.
         """
-        same = [each for each in self.entries if each.cause in {finding.cause, finding.alias}]
+        same = [each for each in self.entries if each.cause == finding.cause]
         named = (each for each in same if not each.subject.startswith(GENERATED_NAME))
         renamed = (it for it in named if finding.test in it.tests and it.subject not in places)
-        former = (
-            each
-            for each in self.entries
-            if (each.cause, each.tests.get(finding.test)) == (finding.former_cause, finding.case)
-        )
         exact = (each for each in same if each.subject == finding.subject)
-        return next(chain(exact, renamed, former), None)
+        return next(chain(exact, renamed), None)
 
     def fixed(self, records: Mapping[str, Mapping[str, Any]]) -> list[Accepted]:
         """Return the entries that no test shows any more. `records` are the results, by test."""

@@ -18,7 +18,6 @@ REORDERED = (
     "assert their order"
 )
 NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
-CALLER_ERROR = "error in the caller"
 WAITS_LONGER = "If the application is only waiting for its next attempt, raise rerun_timeout"
 DROPPED_IN_OUTAGE = (
     "was not published, and the test saw no error: report the failure to the caller, or keep the "
@@ -195,7 +194,8 @@ def explain_caller_error(evidence: Evidence) -> Cause:
             f"check that the application's caller gets an error, or {advice}"
             f"{BACKGROUND_TASK * evidence.is_command}"
         )
-    return Cause(CALLER_ERROR, evidence.place, text + NOT_RECONNECTED * evidence.is_disconnected)
+    text += NOT_RECONNECTED * evidence.is_disconnected
+    return Cause("error in the caller", evidence.place, text)
 
 
 # -- lost messages
@@ -342,21 +342,20 @@ def _interrupted_job(evidence: Evidence) -> Cause | None:
 def _abandoned_publish(evidence: Evidence) -> Cause | None:
     if not evidence.is_unpublished or evidence.retried:
         return None
-    text = (
-        f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
-        "and retry after a nack or a lost connection, or report the failure to the caller. If the "
-        "application does report it, let the test assert that result first, on a line of its own"
-    )
-    name = "ignored nack" if evidence.fault == "nack" else "no retry"
-    if evidence.point.failure.is_outage:
-        name, text = "dropped in an outage", f"{evidence.name} {DROPPED_IN_OUTAGE}"
     if evidence.has_timed_out:
         text = (
             f"the test was still waiting at the deadline, and {evidence.name} had not been "
             f"published again: check that the application retries a failed publish. {WAITS_LONGER}"
         )
-        return Cause("hang", evidence.place, text, alias=name)
-    return Cause(name, evidence.place, text)
+        return Cause("hang", evidence.place, text)
+    if evidence.point.failure.is_outage:
+        return Cause("dropped in an outage", evidence.place, f"{evidence.name} {DROPPED_IN_OUTAGE}")
+    text = (
+        f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
+        "and retry after a nack or a lost connection, or report the failure to the caller. If the "
+        "application does report it, let the test assert that result first, on a line of its own"
+    )
+    return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
 
 
 def _skipped_publish(evidence: Evidence) -> Cause | None:

@@ -47,8 +47,6 @@ class Cause(NamedTuple):
     """The message whose history shows the bug, if it is not that of the fault."""
     site: str = ""
     """The function that has opened the connection concerned, if it is not that of the fault."""
-    alias: str = ""
-    """Another name under which a baseline accepts the cause, because release 0.5.0 used it."""
 
 
 class Stacks(NamedTuple):

@@ -9,7 +9,6 @@ from textwrap import indent, wrap
 from ...model.naming import describe_exchange, describe_queues
 from ..formatting import pluralize
 from .details import Details, clip
-from .diagnosis import CALLER_ERROR
 from .evidence import Cause, Run, name_of
 from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
@@ -48,10 +47,6 @@ class Finding:
     command: str = ""
     is_accepted: bool = False
     """Whether the baseline file or an `xfail` marker accepts the finding."""
-    alias: str = ""
-    """See `Cause.alias`."""
-    former_cause: str = ""
-    """The cause under which a baseline of release 0.4.0 may list this case."""
 
     @property
     def is_problem(self) -> bool:
@@ -83,10 +78,8 @@ def describe(run: Run, cause: Cause, is_note: bool = False) -> Finding:
     fault = trial.point.describe(name_of(trial.target_message), place)
     found = Finding(cause.name, subject, site, is_note, str(trial.point), fault, cause.text)
     details = Details(run, cause, has_history=not is_note)
-    found.alias, found.errors, found.details = cause.alias, details.errors(), details.full()
+    found.errors, found.details = details.errors(), details.full()
     found.brief = details.brief(EVIDENCE_LINES - len(_opening(found)))
-    if run.caller_error is not None and not trial.options.allow_publish_errors:
-        found.former_cause = CALLER_ERROR
     return found
 
 

@@ -60,7 +60,7 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
         terminal.line(RECONNECT_HINT.format(waited))
     _write_obstacles(terminal, summary, reports)
     if not (config.getoption(CASE) or config.getoption(UPDATE_BASELINE)):
-        summary.write_fixed(load_baseline(config), UPDATE_BASELINE)
+        summary.write_baseline_changes(load_baseline(config), UPDATE_BASELINE)
     findings = (it for each in by_test.values() for it in findings_in(each))
     if unproven := {
         it.subject: it.test for it in findings if it.cause == UNPROVEN and it.is_problem

@@ -148,9 +148,13 @@ class Summary:
         for notice in {each["notice"] for each in records if each["notice"] and each["explored"]}:
             self.line(f"{notice}, so that fault was explored in each queue", yellow=True)
 
-    def write_fixed(self, baseline: Baseline, update_option: str) -> None:
-        """List the entries of the baseline that no test shows any more."""
+    def write_baseline_changes(self, baseline: Baseline, update_option: str) -> None:
+        """Say how to accept new findings, and list the entries that no test shows any more."""
+        name = baseline.path.name
+        findings = (it for each in self.records.values() for it in findings_in(each))
+        if baseline.entries and any(each.is_problem for each in findings):
+            self.line(f"to accept the findings that {name} lacks, run again with {update_option}")
         if fixed := baseline.fixed(self.records):
-            self.line(f"fixed; remove from {baseline.path.name} with {update_option}:", green=True)
+            self.line(f"fixed; remove from {name} with {update_option}:", green=True)
             for entry in fixed:
                 self.line(f"  {entry}")

@@ -247,12 +247,8 @@ def test_accepted_finding_hides_no_other(explore, pytester, second, mode, hidden
 
 @integration
 @requires("SIGALRM")
-@pytest.mark.parametrize(
-    ("fault", "former"), [("lose-publish", "no retry"), ("nack", "ignored nack")]
-)
-def test_call_that_waits_for_its_retry_is_a_hang_that_released_baselines_accept(
-    explore, pytester, fault, former
-):
+@pytest.mark.parametrize("fault", ["lose-publish", "nack"])
+def test_call_that_waits_for_its_retry_is_a_hang(explore, fault):
     others = [each for each in ("lose-publish", "lose-confirm", "nack", "restart") if each != fault]
     tests = f"""
         import shop
@@ -263,18 +259,18 @@ def test_call_that_waits_for_its_retry_is_a_hang_that_released_baselines_accept(
     """
     text = " ".join(explore(tests).stdout.str().split())
     assert ("1. hang (orders)" in text, "raise rerun_timeout" in text) == (True, True)
-    assert former not in text
-    entry = {"cause": former, "subject": "orders", "tests": {}}
-    (pytester.path / "minibroker-baseline.json").write_text(json.dumps({"findings": [entry]}))
-    assert explore(tests).ret == 0
+    assert "update-baseline" not in text
 
 
 @integration
-@pytest.mark.parametrize(("case", "status"), [(CRASH, 0), ("nack:orders:1", 1)])
-def test_released_baseline_accepts_its_case_under_the_former_cause(explore, pytester, case, status):
+def test_baseline_with_another_cause_for_a_case_names_the_update(explore, pytester):
     tests = served(EARLY_ACK, options="allow_publish_errors=False")
     explore(tests, "--minibroker-update-baseline")
     path = pytester.path / "minibroker-baseline.json"
-    text = path.read_text().replace("ack before the work", "error in the caller")
-    path.write_text(text.replace(CRASH, case))
-    assert explore(tests).ret == status
+    path.write_text(path.read_text().replace("ack before the work", "error in the caller"))
+    result = explore(tests)
+    assert result.ret == 1
+    result.stdout.fnmatch_lines(["to accept *, run again with --minibroker-update-baseline"])
+    result.stdout.no_fnmatch_line("fixed;*")
+    explore(tests, "--minibroker-update-baseline")
+    assert explore(tests).ret == 0
