@@ -8,8 +8,6 @@ from collections.abc import Sequence
 
 from .cli import main as run
 
-__all__ = ["main"]
-
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit status, which is 1 if the output pipe

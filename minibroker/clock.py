@@ -16,8 +16,6 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-__all__ = ["Clock", "Driver", "Duration", "ManualClock", "SystemClock", "parse_duration"]
-
 Duration: TypeAlias = str | float | timedelta
 """A string such as "1h30m", a number of seconds, or a `timedelta`. See `parse_duration`."""
 

@@ -1,4 +1,5 @@
-"""The public import path of the queue types, which are defined in `model.queues`."""
+"""The public import path of the deliveries that an in-process connection returns."""
 
-from .model.queues import *  # noqa: F403 -- re-exports the whole module
-from .model.queues import __all__  # noqa: F401 -- re-exports the list of names
+from .model.queues import Entry
+
+__all__ = ["Entry"]

@@ -1,5 +1,5 @@
-"""The public import path of `Broker.contents` and its results."""
+"""The public import path of the class of `Broker.contents`."""
 
-from ..core.contents import Contents, Moved, Peek, PeekedMessage
+from ..core.contents import Contents
 
-__all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
+__all__ = ["Contents"]

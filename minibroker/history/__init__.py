@@ -6,7 +6,7 @@ uses the same classes, but applies each event immediately. See docs/design/model
 """
 
 from .message_history import MessageHistory
-from .records import DeathRecord, Publisher, PublishRecord
+from .records import DeathRecord, PublishRecord
 from .trail import Step, Trail
 
-__all__ = ["DeathRecord", "MessageHistory", "PublishRecord", "Publisher", "Step", "Trail"]
+__all__ = ["DeathRecord", "MessageHistory", "PublishRecord", "Step", "Trail"]

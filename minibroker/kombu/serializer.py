@@ -9,8 +9,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-__all__ = ["AMQP_TABLE", "decode", "encode"]
-
 FIELD = "body"
 CODEC = "minibroker.wire.amqp"
 

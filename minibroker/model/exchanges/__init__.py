@@ -32,7 +32,6 @@ __all__ = [
     "ExchangeDeclaration",
     "FanoutExchange",
     "HeadersExchange",
-    "LocalRandomExchange",
     "ModulusHashExchange",
     "PickingExchange",
     "TopicExchange",

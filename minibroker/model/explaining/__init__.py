@@ -3,11 +3,10 @@
 `explain` reads a virtual host without changing it.
 """
 
-from .records import Alternate, BindingReport, Explanation, HoldReport, Hop, QueueReport
+from .records import BindingReport, Explanation, HoldReport, Hop, QueueReport
 from .walk import explain, explain_message
 
 __all__ = [
-    "Alternate",
     "BindingReport",
     "Explanation",
     "HoldReport",

@@ -6,7 +6,6 @@ from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry
-from .listeners import QueueListener
 from .quorum import QuorumQueue
 from .stream import Stream
 
@@ -16,7 +15,6 @@ __all__ = [
     "Consumer",
     "Entry",
     "Queue",
-    "QueueListener",
     "QuorumQueue",
     "Stream",
 ]

@@ -7,14 +7,3 @@
 - `capture` and `checkpoint` save the whole state in one file, and `opening` opens a data directory.
 - `reader` loads messages from the log for queues, and `log_clock` keeps the log's own time.
 """
-
-from typing import TYPE_CHECKING
-
-from ...common.lazy_imports import lazy_getattr
-
-if TYPE_CHECKING:
-    from .journal import Journal
-
-__all__ = ["Journal"]
-
-__getattr__ = lazy_getattr(__name__, {"Journal": "journal"})

@@ -1,5 +1,5 @@
 """Runs the consumers of the code under test in threads for the duration of a test."""
 
-from .background import Clients, Consumers, ConsumerThread, VHostClients
+from .background import Consumers, VHostClients
 
-__all__ = ["Clients", "ConsumerThread", "Consumers", "VHostClients"]
+__all__ = ["Consumers", "VHostClients"]

@@ -70,7 +70,7 @@ def status(tools, node="rabbit"):
 
 
 def test_installing_imports_little():
-    program = "import sys, minibroker.cli.rabbitmq_tools; print(*sys.modules)"
+    program = "import sys, minibroker.cli.rabbitmq_tools.__main__; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"asyncio", "ssl", "minibroker.broker"} & set(modules)
 
