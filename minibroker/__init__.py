@@ -56,8 +56,6 @@ is installed, and that must cost almost nothing.
 
 
 def __getattr__(name: str) -> Any:
-    if name == "storage":  # An in-memory broker does not import it.
-        return import_module(".storage", __name__)
     home = _LAZY_MODULES.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -15,7 +15,7 @@ from ..common.file_urls import directory_of
 from ..errors import LogCorrupt, LogError
 from ..storage.inspection import check
 from ..storage.journal.snapshots import write_snapshot
-from ..storage.segments import FileSystem
+from ..storage.segments.filesystem import FileSystem
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

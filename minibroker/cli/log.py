@@ -19,7 +19,7 @@ from ..errors import LogError, LogLocked, LogVersionUnknown
 from ..shared import stop_if_idle
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
 from ..storage.inspection.dump import BODY_BYTES
-from ..storage.segments import FileSystem
+from ..storage.segments.filesystem import FileSystem
 from . import count
 
 Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]

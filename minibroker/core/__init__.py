@@ -10,7 +10,3 @@ The class is assembled from base classes, so that each job has its own file:
 in-process connections, and `contents` the operations on queued messages. Storage and `contents` are
 imported only when they are needed.
 """
-
-from ..common.lazy_imports import lazy_getattr
-
-__getattr__ = lazy_getattr(__name__, {})

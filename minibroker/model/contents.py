@@ -1,6 +1,6 @@
 """The results of peeking at and moving queued messages.
 
-`minibroker.core.contents` produces and exports them, and the HTTP API converts them to JSON.
+`minibroker.core.contents` produces them, and the HTTP API converts them to JSON.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..snapshots import Snapshot, apply, take
 from ..snapshots.to_broker import close_all
-from ..storage.segments import FileSystem
+from ..storage.segments.filesystem import FileSystem
 from .celery_pools import reset_celery_pools, reset_in_process_pools
 from .consumers.run import patch_acks
 from .faults import Faults

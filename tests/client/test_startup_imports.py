@@ -76,15 +76,13 @@ def test_sending_a_job_loads_neither_the_worker_nor_unused_transports(kind, tmp_
 
 
 @pytest.mark.integration
-def test_names_of_modules_that_are_not_imported_yet_resolve() -> None:
+def test_type_hints_from_modules_that_are_not_imported_yet_resolve() -> None:
     program = """
 import typing, minibroker
 typing.get_type_hints(minibroker.Broker.__init__)
 typing.get_type_hints(minibroker.Broker.read_snapshot)
-minibroker.storage.segments.rewrite, minibroker.storage.journal.Journal
-minibroker.broker.contents.Peek, minibroker.model.jobs, minibroker.model.queues.KINDS["stream"]
 """
-    assert "minibroker.storage.journal.journal" in modules_after(program)
+    assert "minibroker.storage.journal.snapshots" in modules_after(program)
 
 
 @pytest.mark.integration

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FAIL_STORAGE = """
-from minibroker.storage.journal import Journal
+from minibroker.storage.journal.journal import Journal
 take = Journal.take_batch
 def broken(journal):
     queues = [q for vhost in journal.clock.model.vhosts.values() for q in vhost.queues.values()]

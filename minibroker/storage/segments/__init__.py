@@ -9,14 +9,3 @@
 - `ownership` keeps new files accessible to the directory's owner and group.
 - `windows` handles systems on which open files cannot be renamed.
 """
-
-from typing import TYPE_CHECKING
-
-from ...common.lazy_imports import lazy_getattr
-
-if TYPE_CHECKING:
-    from .filesystem import FileSystem
-
-__all__ = ["FileSystem"]
-
-__getattr__ = lazy_getattr(__name__, {"FileSystem": "filesystem"})

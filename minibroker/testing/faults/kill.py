@@ -11,7 +11,7 @@ from ...errors import ConnectionForced
 from ...server import HostedServer
 from ...snapshots import after_restart, apply, take
 from ...storage.commit import DurabilityOptions
-from ...storage.segments import FileSystem
+from ...storage.segments.filesystem import FileSystem
 from ..waiting.activity import Activity
 from ..watching.recorder import recording_net_changes
 from .fault import check_kill
