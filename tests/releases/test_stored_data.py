@@ -247,6 +247,7 @@ def test_that_hangs(broker):
     except MiniBrokerClientError:
         threading.Event().wait()
 """
+"""Releases up to 0.5.0 store another cause than today's for the last finding."""
 
 
 @each_release("0.4.0")
