@@ -30,6 +30,8 @@ CASES = [
     (JOBS.replace("{%s}", "{data}?shared=true") % "send('jobs', 1)", OLD_BROKER, OLD_CLIENT),
     (KOMBU, OLD_BROKER, OLD_CLIENT),
     ("minibroker status --url {http}", WORKS, WORKS),
+    ("minibroker publish jobs 1 --url {http}", WORKS, WORKS),
+    ("minibroker tail --url {http} --json --no-follow", OLD_BROKER, WORKS),
     ("minibroker peek jobs --query 1 --url {http}", OLD_BROKER, WORKS),
     ("minibroker jobs jobs --url {http}", OLD_BROKER, WORKS),
     ("minibroker queues --url {data}", OLD_BROKER, OLD_CLIENT),

@@ -212,9 +212,9 @@ def test_a_search_continues_through_a_long_queue(
     def search_in_two_requests(route: Any) -> None:
         """End the first request after one match, as the broker's time limit would."""
         fields = route.request.post_data_json
-        if "search" in fields and fields["after"] is None:
+        if "query" in fields and fields["after"] is None:
             route.continue_(post_data=fields | {"count": 1})
-        elif "search" in fields and not held:
+        elif "query" in fields and not held:
             held.append(route)
         else:
             route.continue_()
