@@ -32,7 +32,6 @@ from ..transport.base import (
 )
 from ..transport.property_records import local_record, make_record, to_field_table
 from ..transport.publishes import PublishTracker
-from ..transport.released import ReleasedMethods
 from .redis_errors import connection_forced
 
 if TYPE_CHECKING:
@@ -44,7 +43,7 @@ STORAGE_RETRY_DELAY = 0.05
 """Seconds between the attempts of a call that waits for the data directory."""
 
 
-class MemoryChannel(ReleasedMethods):
+class MemoryChannel:
     """A `TransportChannel` that wraps a channel of an in-process broker."""
 
     socket_channel = None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.wire.amqp.spec import BasicQos, ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
@@ -47,7 +48,7 @@ class Peers:
         address = Parameters().with_url(self.url).address(given)
         client = TransportClient(get_transport(address.transport), address)
         self._stack.callback(client.connection.close)
-        client.channel.declare_queue(self.queue)
+        client.channel.call(QueueDeclare(self.queue))
         return client
 
     def kombu(self) -> Any:
@@ -129,7 +130,7 @@ class KombuContract:
         assert not delivery.redelivered
         client.channel.ack(delivery.tag)
         assert is_quiet(client)
-        assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
+        assert client.channel.call(QueueDeclare(peers.queue, passive=True)).message_count == 0
 
     def test_a_binary_kombu_body_is_received_unchanged(self, peers: Peers) -> None:
         client = peers.connect()
@@ -148,7 +149,7 @@ class KombuContract:
         assert message.headers == {"h": [1]}
         assert (message.properties["correlation_id"], message.properties["reply_to"]) == ("c", "r")
         assert message.properties["priority"] == 3
-        assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
+        assert client.channel.call(QueueDeclare(peers.queue, passive=True)).message_count == 0
 
     def test_a_publish_reaches_a_queue_that_only_kombu_uses(self, peers: Peers) -> None:
         client = peers.connect()
@@ -162,7 +163,7 @@ class KombuContract:
         client = peers.connect()
         client.publish(peers.queue, b"work", content_type="text/plain")
         delivery = next_delivery(client, peers.queue)
-        client.channel.qos(1)
+        client.channel.call(BasicQos(prefetch_count=1))
         client.channel.close()
         assert not delivery.redelivered
         assert peers.kombu_receive().payload == "work"
@@ -192,8 +193,8 @@ class KombuContract:
         client = peers.connect()
         name = f"later-{peers.queue}"
         arguments = {"x-delayed-type": "fanout"}
-        client.channel.declare_exchange(name, "x-delayed-message", arguments=arguments)
-        client.channel.bind_queue(peers.queue, name)
+        client.channel.call(ExchangeDeclare(name, "x-delayed-message", arguments=arguments))
+        client.channel.call(QueueBind(peers.queue, name))
         long, short = (
             client.channel.properties({"headers": {"x-delay": ms}}) for ms in (600_000, 500)
         )

@@ -30,7 +30,6 @@ from ...transport.deadlines import ReplyTimeout
 from ...transport.method_fields import validate_fields
 from ...transport.property_records import make_record, to_field_table
 from ...transport.publishes import PublishTracker, Waiter
-from ...transport.released import ReleasedMethods
 from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .replies import close_error, consumer_tag_of, pop_pending
 from .shell import PendingAnswer, answered, stall_error
@@ -42,7 +41,7 @@ WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 """RabbitMQ versions that close the connection when a stream delivery is nacked."""
 
 
-class ProtocolChannel(ReleasedMethods):
+class ProtocolChannel:
     """The protocol-independent part of a client channel.
 
     Code that sends must check `closed` while holding the guard. Another thread may answer the

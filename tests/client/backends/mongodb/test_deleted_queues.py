@@ -12,6 +12,7 @@ import pymongo
 import pytest
 from bson import ObjectId
 
+from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import exceptions
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.mongodb import mongodb_driver, transport
@@ -43,8 +44,8 @@ def clients(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, An
         driver = late.connection.backend.driver
         driver.features = replace(driver.features, refresh=3600)
         for name in ("q", "kept"):
-            late.channel.declare_queue(name)
-        other.channel.delete_queue("q")
+            late.channel.call(QueueDeclare(name))
+        other.channel.call(QueueDelete("q"))
         for name in ("q", "kept"):
             late.channel.publish("", name, b"late", late.channel.properties({}))
         yield late, other
@@ -58,35 +59,35 @@ def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
     if closes:
         late.connection.close()
     else:
-        late.channel.declare_queue("kept")
-    assert other.channel.declare_queue("q").message_count == 0
-    assert other.channel.declare_queue("kept").message_count == 1
+        late.channel.call(QueueDeclare("kept"))
+    assert other.channel.call(QueueDeclare("q")).message_count == 0
+    assert other.channel.call(QueueDeclare("kept")).message_count == 1
     assert caplog.text.count("another client has deleted queue") == 1
 
 
 def test_nothing_is_removed_from_a_redeclared_queue(clients: Any) -> None:
     late, other = clients
-    other.channel.declare_queue("q", arguments={"x-max-priority": 1})
+    other.channel.call(QueueDeclare("q", arguments={"x-max-priority": 1}))
     late.channel.publish("", "q", b"in time", late.channel.properties({}))
-    late.channel.declare_queue("kept")
+    late.channel.call(QueueDeclare("kept"))
     late.connection.close()
-    assert other.channel.declare_queue("q", passive=True).message_count == 2
+    assert other.channel.call(QueueDeclare("q", passive=True)).message_count == 2
 
 
 @pytest.mark.parametrize("options", [{"envelope": "kombu"}])
 def test_late_messages_stay_if_kombu_may_have_redeclared_the_queue(clients: Any) -> None:
     """A Kombu declaration leaves no trace in the database."""
     late, other = clients
-    late.channel.declare_queue("kept")
+    late.channel.call(QueueDeclare("kept"))
     late.connection.close()
-    assert other.channel.declare_queue("q").message_count == 1
+    assert other.channel.call(QueueDeclare("q")).message_count == 1
 
 
 def test_cleanup_is_skipped_if_the_server_is_unreachable(
     clients: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     late, _ = clients
-    late.channel.declare_queue("mine", exclusive=True)
+    late.channel.call(QueueDeclare("mine", exclusive=True))
     for name in ("mine", "kept"):
         late.channel.publish("", name, b"", late.channel.properties({}))
     waits: list[object] = []

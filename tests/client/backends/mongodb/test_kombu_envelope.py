@@ -8,6 +8,14 @@ from typing import TYPE_CHECKING, Any
 import pymongo
 import pytest
 
+from minibroker.wire.amqp.spec import (
+    BasicQos,
+    ExchangeDeclare,
+    ExchangeDelete,
+    QueueBind,
+    QueueDelete,
+    QueuePurge,
+)
 from minibroker_client.backends.mongodb.documents import hidden_queue_name
 
 from ....support.installed import require_module
@@ -64,7 +72,7 @@ class TestOnMongoDB(KombuContract):
         ]
         client.channel.nack(delivery.tag)
         assert next_delivery(client, peers.queue).redelivered
-        client.channel.delete_queue(peers.queue)
+        client.channel.call(QueueDelete(peers.queue))
         assert database.messages.count_documents({}) == 0
 
     @pytest.mark.parametrize("kind", ["direct", "topic"])
@@ -73,9 +81,9 @@ class TestOnMongoDB(KombuContract):
     ) -> None:
         client = peers.connect()
         name = f"x-{peers.queue}"
-        client.channel.declare_exchange(name, kind)
+        client.channel.call(ExchangeDeclare(name, kind))
         for _ in range(2):
-            client.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
+            client.channel.call(QueueBind(peers.queue, name, "a.b" if kind == "direct" else "a.*"))
         with peers.kombu() as connection:
             exchange = require_module("kombu").Exchange(name, kind)
             with connection.Producer(exchange=exchange) as producer:
@@ -85,18 +93,18 @@ class TestOnMongoDB(KombuContract):
         assert (message.body, message.exchange, message.routing_key) == (b"hello", name, "a.b")
         assert is_quiet(client)
         assert database.messages.routing.count_documents({"exchange": name}) == 1
-        client.channel.delete_exchange(name)
+        client.channel.call(ExchangeDelete(name))
         assert database.messages.routing.count_documents({"exchange": name}) == 0
 
     def test_purge_deletes_ready_messages_and_keeps_leased_ones(
         self, peers: Peers, database: Any
     ) -> None:
         client = peers.connect()
-        client.channel.qos(1)
+        client.channel.call(BasicQos(prefetch_count=1))
         for _ in range(3):
             client.publish(peers.queue)
         delivery = next_delivery(client, peers.queue)
-        assert client.channel.purge_queue(peers.queue) == 2
+        assert client.channel.call(QueuePurge(peers.queue)).message_count == 2
         client.channel.ack(delivery.tag)
         assert is_quiet(client)
         assert database.messages.count_documents({}) == 0

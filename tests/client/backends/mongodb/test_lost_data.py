@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.backends.core.topology import entity_key
 from minibroker_client.backends.mongodb import change_history, transport
@@ -139,15 +140,15 @@ def test_messages_published_before_the_loss_is_detected_are_kept(
     with closing(publisher.connection):
         driver = publisher.connection.backend.driver
         driver.features = replace(driver.features, refresh=3600)
-        publisher.channel.declare_queue("q", exclusive=exclusive)
+        publisher.channel.call(QueueDeclare("q", exclusive=exclusive))
         topology_collection(driver).drop()
         publisher.channel.publish("", "q", b"confirmed", publisher.channel.properties({}))
         if is_detected:
             with pytest.raises(exceptions.ConnectionForced, match=LOST):
-                publisher.channel.declare_queue("other")
+                publisher.channel.call(QueueDeclare("other"))
     consumer = TransportClient(transport, address)
     with closing(consumer.connection):
-        assert consumer.channel.declare_queue("q").message_count == 1
+        assert consumer.channel.call(QueueDeclare("q")).message_count == 1
 
 
 def test_declare_recreates_the_indexes_of_a_dropped_collection(in_each_format: OpenDriver) -> None:

@@ -10,6 +10,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import redis
 
+from minibroker.wire.amqp.spec import (
+    BasicQos,
+    ExchangeDeclare,
+    ExchangeDelete,
+    QueueBind,
+    QueueDeclare,
+    QueueDelete,
+)
 from minibroker_client.backends.redis.kombu_lists import KombuNames
 
 from ....support.installed import require_module
@@ -86,8 +94,8 @@ class TestOnRedis(KombuContract):
     ) -> None:
         client = peers.connect()
         name = f"x-{peers.queue}"
-        client.channel.declare_exchange(name, kind)
-        client.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
+        client.channel.call(ExchangeDeclare(name, kind))
+        client.channel.call(QueueBind(peers.queue, name, "a.b" if kind == "direct" else "a.*"))
         with peers.kombu() as connection:
             exchange = require_module("kombu").Exchange(name, kind)
             with connection.Producer(exchange=exchange) as producer:
@@ -97,7 +105,7 @@ class TestOnRedis(KombuContract):
         assert (message.body, message.exchange, message.routing_key) == (b"hello", name, "a.b")
         assert is_quiet(client)
         assert f"_kombu.binding.{name}" in keys(redis_client, peers)
-        client.channel.delete_exchange(name)
+        client.channel.call(ExchangeDelete(name))
         assert not [key for key in keys(redis_client, peers) if name in key and "binding" in key]
 
     def test_a_queue_leaves_nothing_behind(self, peers: Peers, redis_client: Any) -> None:
@@ -106,7 +114,7 @@ class TestOnRedis(KombuContract):
             client.publish(peers.queue)
         delivery = next_delivery(client, peers.queue)
         client.channel.ack(delivery.tag)
-        client.channel.delete_queue(peers.queue)
+        client.channel.call(QueueDelete(peers.queue))
         client.connection.close()
         left = [
             key for key in keys(redis_client, peers) if peers.queue in key and ":count:" not in key
@@ -115,7 +123,7 @@ class TestOnRedis(KombuContract):
 
     def test_a_kombu_consumer_and_this_client_share_a_queue(self, peers: Peers) -> None:
         client = peers.connect()
-        client.channel.qos(1)
+        client.channel.call(BasicQos(prefetch_count=1))
         for number in range(20):
             peers.kombu_publish(str(number))
         done = []
@@ -166,7 +174,7 @@ def test_a_celery_task_is_received(peers: Peers, application: Any) -> None:
     assert (arguments, named) == ([1, 2], {"word": "grün"})
     client.channel.ack(delivery.tag)
     assert is_quiet(client)
-    assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
+    assert client.channel.call(QueueDeclare(peers.queue, passive=True)).message_count == 0
 
 
 def test_celery_runs_a_task_published_by_this_client(peers: Peers, application: Any) -> None:
