@@ -18,7 +18,7 @@ from .reconnect import Backoff
 from .reply_texts import is_queue_unavailable
 from .topology import Topology
 
-logger = logging.getLogger("minibroker_client.lifecycle.channel")
+logger = logging.getLogger(__name__)
 PROMPT_REPLY = 1.0
 """Seconds within which RabbitMQ answers a passive declare unless the queue's node is down."""
 

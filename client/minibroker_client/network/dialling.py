@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from minibroker.common.directory_options import DirectoryOptions
+from minibroker.common.file_urls import file_url
 from minibroker.common.lazy_imports import LazyModule
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
@@ -15,7 +16,6 @@ from minibroker.common.userfiles import check_readable
 
 from ..transport.base import Address
 from ..transport.directories import directory_of, operational_errors
-from ..transport.paths import file_url
 
 if TYPE_CHECKING:
     from minibroker.shared import connecting

@@ -26,7 +26,7 @@ from .output import OutputBuffer
 from .replies import close_error, pop_pending
 from .shell import PendingAnswer, Shell
 
-logger = logging.getLogger("minibroker_client.protocol.core")
+logger = logging.getLogger(__name__)
 MAX_CHANNELS = 0xFFFF
 
 
