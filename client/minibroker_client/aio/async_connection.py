@@ -133,12 +133,10 @@ class Connection:
     supports `len(buffer)`, `buffer.refused` and `await buffer.discard(refused)`.
     """
 
-    def __init__(
-        self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
-    ) -> None:
+    def __init__(self, urls: list[Parameters], options: dict[str, Any], accept: Any) -> None:
         self._loop = asyncio.get_running_loop()
         self._settings = settings_for(options, urls)
-        self.recovers = recover or self._settings.recover
+        self.recovers = self._settings.recover
         self.options = options
         self._accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
@@ -275,7 +273,7 @@ class Connection:
 
     async def _open_another(self) -> Connection:
         """Make one attempt to open a second connection to the same URL."""
-        second = Connection([self._urls[0]], self.options, False, None)
+        second = Connection([self._urls[0]], self.options, None)
         await second._attempt(None)
         return second
 

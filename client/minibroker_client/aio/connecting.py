@@ -101,5 +101,5 @@ def prepare_connection(
         from .buffering.connection import BufferedConnection  # noqa: PLC0415 -- slow to import
 
         kind = BufferedConnection
-    make = partial(kind, places, options, False, accept)
+    make = partial(kind, places, options, accept)
     return PendingConnection(make, places, settings_for(options, places))
