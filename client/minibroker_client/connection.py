@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.real_time import monotonic
 from minibroker.common.urls import is_url
@@ -948,8 +948,10 @@ class Connection:
         finally:
             lock.release()
 
-    def clone(self, **kwargs: Any) -> Connection:
-        """Create a new, unconnected connection with the same settings.
+    def clone(self, **kwargs: Any) -> Self:
+        """Create a new, unconnected connection with the same class and settings.
+
+        As in Kombu, a subclass's constructor must accept the keyword arguments of `Connection`.
 
         Args:
             **kwargs: Constructor arguments to override.
@@ -959,9 +961,9 @@ class Connection:
         """
         settings = {**self.settings(), **kwargs}
         if "hostname" in kwargs:
-            return Connection(**settings)
+            return type(self)(**settings)
         base = {name: value for name, value in self._overridden().items() if name not in kwargs}
-        return _unpickled(settings, base, self.parameters.query)
+        return cast("Self", _unpickled(settings, base, self.parameters.query, type(self)))
 
     def release(self) -> None:
         """Return the connection to its pool, or close it if it has no pool."""
@@ -999,7 +1001,7 @@ class Connection:
         self.release()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _unpickled, (self.settings(), self._overridden(), self.parameters.query)
+        return _unpickled, (self.settings(), self._overridden(), self.parameters.query, type(self))
 
     def __repr__(self) -> str:
         return f"<Connection: {self.as_uri()} at {id(self):#x}>"
@@ -1014,7 +1016,10 @@ def _scheme(url: str | None) -> str | None:
 
 
 def _unpickled(
-    settings: dict[str, Any], base: dict[str, Any] | None = None, query: str = ""
+    settings: dict[str, Any],
+    base: dict[str, Any] | None = None,
+    query: str = "",
+    kind: type[Connection] = Connection,
 ) -> Connection:
     """Create a copy of a connection.
 
@@ -1023,9 +1028,9 @@ def _unpickled(
     """
     if isinstance(settings["hostname"], str):  # a single host, even if it has a semicolon
         settings = {**settings, "hostname": [settings["hostname"]]}
-    connection = Connection.__new__(Connection)
+    connection = kind.__new__(kind)
     connection._copied_query = query
-    Connection.__init__(connection, **settings)
+    kind.__init__(connection, **settings)
     connection._base = replace(connection._base, **base or {})
     connection.parameters = connection._first = replace(
         connection.parameters, **{name: settings[name] for name in base or ()}

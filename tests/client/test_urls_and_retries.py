@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import pickle
 from typing import TYPE_CHECKING, Any
 
@@ -90,6 +91,28 @@ def test_a_clone_connects_to_the_same_broker(broker: Broker) -> None:
         assert not two.connected
         assert two.info() == one.info()
         assert one.clone(transport_options={}).identity() != one.identity()
+
+
+class Audited(Connection):
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.calls = []
+
+
+@pytest.mark.parametrize(
+    "duplicate",
+    [
+        Connection.clone,
+        lambda it: it.clone(hostname="redis://h?lease=5"),
+        copy.copy,
+        lambda it: pickle.loads(pickle.dumps(it)),
+        lambda it: it.Pool(1).acquire(),
+    ],
+    ids=["clone", "clone with a URL", "copy", "pickle", "pool"],
+)
+def test_a_copy_of_a_connection_keeps_its_subclass(duplicate):
+    other = duplicate(Audited("redis://h?lease=5"))
+    assert (type(other), other.calls, other.parameters.query) == (Audited, [], "lease=5")
 
 
 def test_an_unpickled_connection_is_not_connected() -> None:
