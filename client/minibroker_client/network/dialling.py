@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from minibroker.common.directory_options import DirectoryOptions
@@ -75,7 +76,9 @@ def dial_directory(address: Address) -> socket.socket:
     options = DirectoryOptions.for_application(address.options)
     with operational_errors():
         directory = directory_of(address)
-        return connecting.connect_with(directory, "broker", options, address.connect_timeout)
+        sock = connecting.connect_with(directory, "broker", options, address.connect_timeout)
+    set_socket_options(sock)
+    return sock
 
 
 def _connect(address: Address, default_port: int) -> socket.socket:
@@ -90,9 +93,19 @@ def _connect(address: Address, default_port: int) -> socket.socket:
             raise
         return sock
     sock = socket.create_connection((host, address.port or default_port), address.connect_timeout)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    set_socket_options(sock)
     return sock
+
+
+def set_socket_options(sock: socket.socket) -> None:
+    """Set the options of a connected socket, for the blocking and the asyncio client.
+
+    Without heartbeats, only TCP keepalive detects that the broker's machine has vanished.
+    """
+    if sock.family in {socket.AF_INET, socket.AF_INET6}:
+        with suppress(OSError):  # macOS rejects them after a reset, which the next read reports
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
 
 def with_context(error: OSError, text: str) -> OSError:

@@ -56,7 +56,7 @@ class Wire(asyncio.Transport):
     """A socket to a broker. In each loop iteration, one write or one reply reaches its end."""
 
     def __init__(self, broker, scheme, client):
-        super().__init__({"socket": SimpleNamespace(setsockopt=lambda *_: None, fileno=lambda: -1)})
+        super().__init__({"socket": SimpleNamespace(family=None, fileno=lambda: -1)})
         self._loop, self._client = asyncio.get_running_loop(), client
         self._writes, self._reply, self._is_closing = deque(), b"", False
         self.is_busy = False

@@ -10,7 +10,7 @@ from ...support.waiting import TIMEOUT, wait_until
 from .entry_points import BRIDGES, ENTRY_POINTS, REQUIRE_RECOVER
 
 DATA_LOCATIONS = {"prefix", "region", "envelope", *(each.name for each in OPTIONS if each.envelope)}
-"""The options that warn in the URLs of all backends except Redis."""
+"""The options that the URLs of SQS, MongoDB, Service Bus and NATS reject."""
 SPELLINGS = "url", "transport_options"
 
 

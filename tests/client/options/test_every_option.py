@@ -1,10 +1,12 @@
 """No option is silently ignored. All cases are generated from the option tables.
 
 An option that the client implements is observed through every entry point. A transport's option is
-observed once per transport, and every entry point must pass the same value to that transport.
+observed on each transport through both clients and the job client, and every entry point must pass
+the same value to that transport.
 A row without a probe of its name fails.
 """
 
+import socket
 from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
@@ -23,6 +25,7 @@ from minibroker_client.settings.options import (
 from minibroker_client.transport import get_end
 
 from . import common_probes, transport_probes
+from .clients import CLIENTS
 from .entry_points import ALWAYS_RELIABLE, BRIDGES, ENTRY_POINTS, UNLIMITED
 from .runs import DATA_LOCATIONS, SPELLINGS, Run, quick_retries, spelled
 from .sites import SERVER_KINDS, Site
@@ -108,11 +111,42 @@ def test_a_common_option_has_its_effect_or_warns(option, spelling, entry, new_ru
             start(value_of(option), failures=2).wait_for_recovery()
 
 
-@pytest.mark.sample(17)
-@pytest.mark.parametrize(("option", "scheme", "spelling"), TRANSPORT_CASES)
-def test_a_transports_option_has_its_effect(option, scheme, spelling, request):
+def clients_of(option, scheme):
+    """Return the clients to which an option applies. MQTT is only for bridges."""
+    is_blocking_only = scheme == "mqtt" or WARNS.get(option.name) is NOT_BLOCKING
+    return ["blocking"] if is_blocking_only else CLIENTS
+
+
+def client_case(option, scheme, client):
+    """Return a case. Each change runs every option in every client, on at least one transport."""
+    servers = [each for each in schemes_of(option) if each in SERVER_KINDS]
+    is_slow = scheme in servers or (option.kind == "function" and client != "blocking")
+    marks = [pytest.mark.integration] * is_slow + [pytest.mark.full] * (scheme in servers[1:])
+    return pytest.param(option, scheme, client, id=f"{option.name}-{scheme}-{client}", marks=marks)
+
+
+CLIENT_CASES = [
+    client_case(option, scheme, client)
+    for option in OF_TRANSPORTS
+    for scheme in schemes_of(option)
+    for client in clients_of(option, scheme)
+]
+
+
+@pytest.mark.parametrize(("option", "scheme", "client"), CLIENT_CASES)
+def test_a_transports_option_has_its_effect_in_every_client(option, scheme, client, request):
     with ExitStack() as stack:
-        getattr(transport_probes, option.name)(Site(scheme, option.name, spelling, stack, request))
+        getattr(transport_probes, option.name)(Site(scheme, client, option.name, stack, request))
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
+def test_every_client_enables_tcp_keepalive_and_nodelay(scheme, client, request):
+    with ExitStack() as stack:
+        transport = Site(scheme, client, "", stack, request).connect().transport
+        sock = transport._wire._socket if client == "blocking" else transport._socket
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 class Intercepted(ValueError):

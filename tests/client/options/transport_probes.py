@@ -1,6 +1,7 @@
 """The observable effect of each option that a transport implements.
 
-A probe is named after its option and receives a `Site` for each transport in the option's row.
+A probe is named after its option and receives a `Site` for each transport in the option's row,
+and for each client.
 """
 
 import base64
@@ -16,7 +17,8 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker.model.flow_control import MEMORY
-from minibroker_client import Connection, Queue
+from minibroker_client import Connection
+from minibroker_client.backends.core.renewer import LeaseRenewer
 from minibroker_client.bridge import Bridge
 from minibroker_client.exceptions import MiniBrokerClientError, NotFound, PublisherBlocked
 
@@ -27,21 +29,9 @@ ERRORS = MiniBrokerClientError, OSError
 TLS_HANDSHAKE = b"\x16\x03"
 
 
-def _publish(connection, body="body", queue="q", **properties):
-    connection.Producer().publish(body, routing_key=queue, declare=[Queue(queue)], **properties)
-    return connection
-
-
-def _count(connection, queue="q"):
-    return connection.channel().queue_declare(queue, passive=True).message_count
-
-
-def _transport(connection):
-    return connection._engine.transport_connection
-
-
-def _driver(connection):
-    return _transport(connection).backend.driver
+def _try_publish(client, body=b""):
+    with suppress(PublisherBlocked, TimeoutError):
+        client.publish(body, timeout=0.02)
 
 
 # -- Connecting
@@ -88,11 +78,11 @@ socket_connect_timeout, is_secure = connect_timeout, ssl
 
 
 def heartbeat(site):
-    connection = site.connect(7)
+    transport = site.connect(7).transport
     if site.scheme == "mqtt":
-        assert _transport(connection)._client.liveness._interval == 7
+        assert transport._client.liveness._interval == 7
     else:
-        assert connection.get_heartbeat_interval() == 7
+        assert transport.heartbeat == 7
 
 
 def connection_name(site):
@@ -115,7 +105,7 @@ def login_method(site):
 
 def _manager(value, site):
     site.monkeypatch.setitem(sys.modules, "pyrabbit", SimpleNamespace(Client=lambda *all_: all_))
-    assert str(value) in " ".join(site.connect(value).manager)
+    assert str(value) in " ".join(site.connect(value).connection.manager)
 
 
 manager_hostname = manager_userid = manager_password = partial(_manager, "chosen")
@@ -123,19 +113,16 @@ manager_port = partial(_manager, 8123)
 
 
 def _alarm(expected, site):
-    calls = []
-    connection = site.connect(lambda *arguments: calls.append(arguments), on_blocked=lambda _: None)
-    channel, model = connection.channel(), site.broker._model
-    with model.lock:
-        model.flow_control.block(MEMORY, lambda: "")
-    with suppress(PublisherBlocked):
-        connection.Producer(channel).publish("", timeout=0)
-    if site.scheme in {"amqp", "minibroker"}:
-        connection.drain_events(timeout=TIMEOUT)
-    with model.lock:
-        model.flow_control.unblock(MEMORY)
-    while not calls:
-        connection.drain_events(timeout=TIMEOUT)
+    calls, blocked = [], []
+    client = site.connect(lambda *arguments: calls.append(arguments), on_blocked=blocked.append)
+    client.publish()
+    flow_control, lock = site.broker._model.flow_control, site.broker._model.lock
+    with lock:
+        flow_control.block(MEMORY, lambda: "")
+    wait_until(lambda: _try_publish(client) or client.dispatch_events() or blocked or calls)
+    with lock:
+        flow_control.unblock(MEMORY)
+    wait_until(lambda: client.dispatch_events() or calls)
     assert calls == [expected]
 
 
@@ -143,12 +130,8 @@ on_blocked, on_unblocked = partial(_alarm, ("low on memory",)), partial(_alarm, 
 
 
 def credit(site):
-    connection = site.connect(1000)
-    for _ in range(10):
-        _publish(connection, bytes(600))
-    connection.Consumer(Queue("q"), callbacks=[print]).consume()
-    wait_until(lambda: _count(connection) < 10)
-    assert _count(connection) >= 8
+    site.connect(1000)
+    assert site.broker.connections()[0]._server_connection.deliveries.credit == 1000
 
 
 # -- Data directories
@@ -160,15 +143,14 @@ def fsync(site):
 
 
 def compress(site):
-    _publish(site.connect("lz4"), b"plain" * 1000).close()
+    site.connect("lz4").publish(b"plain" * 1000).close()
     stored = b"".join(each.read_bytes() for each in site.directory.rglob("*.segment"))
     assert 0 < stored.count(b"plain") < 100
 
 
 def disk_limit(site):
-    connection = site.connect("4MB", confirm_publish=True)
-    with pytest.raises(ERRORS, match="disk"):
-        [_publish(connection, bytes(200_000), timeout=0) for _ in range(50)]
+    client = site.connect("4MB", confirm_publish=True)
+    assert "disk" in wait_until(lambda: _try_publish(client, bytes(200_000)) or site.broker.blocked)
 
 
 def disk_free_limit(site):
@@ -190,32 +172,33 @@ def max_message_size(site):
 
 
 def lease(site):
-    assert _driver(site.connect(7)).lease_seconds == 7
+    assert site.connect(7).backend.driver.lease_seconds == 7
 
 
 visibility_timeout = peek_lock_seconds = lease
 
 
 def ack_window(site):
-    connection = site.connect(5)
-    backend, channel = _transport(connection).backend, connection.channel()
-    site.monkeypatch.setattr(type(backend.renewer), "flush_soon", lambda _: None)
-    first, _ = [_publish(connection) and wait_until(lambda: channel.get("q")) for _ in range(2)]
-    with backend.lock:
-        first.ack()
-        assert len(backend.leases.acks) == 1
+    client, delayed = site.connect(5), []
+    site.monkeypatch.setattr(LeaseRenewer, "flush_soon", lambda _: delayed.append(True))
+    channel = client.run(client.connection.channel)
+    first, _ = [
+        client.publish() and wait_until(lambda: client.run(channel.get, "q")) for _ in range(2)
+    ]
+    client.run(first.ack)
+    wait_until(lambda: delayed)
 
 
 def prefix(site):
     if site.scheme == "mqtt":
         assert _through_mqtt(site, site.unique, retain=True).topic == f"{site.unique}/key"
         return
-    _publish(site.connect(f"{site.unique}x"))
-    assert _count(site.connect(prefix=f"{site.unique}x")) == 1
+    site.connect(f"{site.unique}x").publish()
+    assert site.connect(prefix=f"{site.unique}x").count() == 1
 
 
 def notify(site):
-    assert (_driver(site.connect(False)).channel, _driver(site.connect()).channel) == (
+    assert (site.connect(False).backend.driver.channel, site.connect().backend.driver.channel) == (
         "",
         site.unique,
     )
@@ -226,49 +209,49 @@ def create(site):
         with pytest.raises(ERRORS, match="create=False"):
             site.connect(False)
         return
-    site.connect(False).channel().exchange_declare("local", "direct", auto_delete=False)
+    site.connect(False).on_channel("declare_exchange", "local", "direct")
     with pytest.raises(NotFound):  # the declaration is not stored in the service
-        site.connect().channel().exchange_declare("local", "direct", passive=True)
+        site.connect().on_channel("declare_exchange", "local", "direct", passive=True)
 
 
-def _sqs_body(connection, name):
-    client = _driver(connection).client
-    url = client.get_queue_url(QueueName=name)["QueueUrl"]
-    return client.receive_message(QueueUrl=url)["Messages"][0]["Body"]
+def _sqs_body(client, name):
+    sqs = client.backend.driver.client
+    url = sqs.get_queue_url(QueueName=name)["QueueUrl"]
+    return sqs.receive_message(QueueUrl=url)["Messages"][0]["Body"]
 
 
 def envelope(site):
     queue = site.unique
-    connection = _publish(site.connect("kombu"), queue=queue)
-    driver = _driver(connection)
+    client = site.connect("kombu").publish(queue=queue)
+    driver = client.backend.driver
     if site.scheme == "redis":
         stored = driver.client.lpop(queue)
     elif site.scheme == "mongodb":
         stored = driver.database.collection("messages").find_one({"queue": queue})["payload"]
     elif site.scheme == "sqs":
-        stored = base64.b64decode(_sqs_body(connection, f"{site.unique}-{queue}"))
+        stored = base64.b64decode(_sqs_body(client, f"{site.unique}-{queue}"))
     else:
-        channel = site.connect().channel()
-        stored = wait_until(lambda: channel.get(queue, no_ack=True)).body
+        plain = site.connect()
+        stored = wait_until(lambda: plain.on_channel("get", queue, no_ack=True)).body
     assert base64.b64decode(json.loads(stored)["body"]) == b"body"
 
 
 def deduplicate(site):
     is_on = site.scheme == "nats"  # the opposite of the default
-    connection = site.connect(is_on)
+    client = site.connect(is_on)
     for _ in range(2):
-        _publish(connection, queue="q.fifo", message_id="same")
-    assert _count(connection, "q.fifo") == (1 if is_on else 2)
+        client.publish(queue="q.fifo", message_id="same")
+    assert client.count("q.fifo") == (1 if is_on else 2)
 
 
 def queue_name_prefix(site):
-    _publish(site.connect(f"{site.unique}-", envelope="kombu", prefix=None))
-    assert _count(site.connect(envelope="kombu")) == 1
+    site.connect(f"{site.unique}-", envelope="kombu", prefix=None).publish()
+    assert site.connect(envelope="kombu").count() == 1
 
 
 def _redis_list(site, value, priority, key):
-    connection = _publish(site.connect(value, envelope="kombu"), "", site.unique, priority=priority)
-    assert _driver(connection).client.llen(key.format(site.unique)) == 1
+    client = site.connect(value, envelope="kombu").publish("", site.unique, priority=priority)
+    assert client.backend.driver.client.llen(key.format(site.unique)) == 1
 
 
 global_keyprefix = partial(_redis_list, value="app:", priority=0, key="app:{}")
@@ -294,75 +277,75 @@ def sentinel_kwargs(site):
 def wait_for_replicas(site):
     site.monkeypatch.setattr("minibroker_client.backends.redis.master.REPLICA_TIMEOUT_MS", 1)
     with pytest.raises(ERRORS, match="wait_for_replicas=3"):
-        _publish(site.connect(3))
+        site.connect(3).publish()
 
 
 def region(site):
-    client = _driver(_publish(site.connect("eu-west-3"))).client
+    client = site.connect("eu-west-3").publish().backend.driver.client
     url = client.get_queue_url(QueueName=f"{site.unique}-q")["QueueUrl"]
     assert "eu-west-3" in str(client.get_queue_attributes(QueueUrl=url, AttributeNames=["All"]))
 
 
 def predefined_queues(site):
-    owner = _publish(site.connect())
-    url = _driver(owner).client.get_queue_url(QueueName=f"{site.unique}-q")["QueueUrl"]
-    _publish(site.connect({"alias": {"url": url}}), queue="alias")
-    assert _count(owner) == 2
+    owner = site.connect().publish()
+    url = owner.backend.driver.client.get_queue_url(QueueName=f"{site.unique}-q")["QueueUrl"]
+    site.connect({"alias": {"url": url}}).publish(queue="alias")
+    assert owner.count() == 2
 
 
 def sqs_base64_encoding(site):
-    connection = _publish(site.connect(False, envelope="kombu"))
-    assert "body" in json.loads(_sqs_body(connection, f"{site.unique}-q"))
+    client = site.connect(False, envelope="kombu").publish()
+    assert "body" in json.loads(_sqs_body(client, f"{site.unique}-q"))
 
 
 def messages_collection(site):
-    connection = _publish(site.connect(site.unique, envelope="kombu"))
-    connection.channel().queue_bind("q", "amq.direct", "key")
-    assert _driver(connection).database.collection(site.unique).find_one({"queue": "q"})
+    client = site.connect(site.unique, envelope="kombu").publish()
+    client.on_channel("bind_queue", "q", "amq.direct", "key")
+    assert client.backend.driver.database.collection(site.unique).find_one({"queue": "q"})
 
 
 routing_collection = messages_collection
 
 
-def _broadcast(connection):
-    _publish(connection).channel().queue_bind("q", "amq.fanout")
-    connection.Producer().publish("news", "key", exchange="amq.fanout")
+def _broadcast(client):
+    client.publish().on_channel("bind_queue", "q", "amq.fanout")
+    client.broadcast("key")
 
 
-def _broadcast_channel(connection):
+def _broadcast_channel(client):
     channels = []
-    _driver(connection).client.publish = lambda channel, _: channels.append(channel)
-    _broadcast(connection)
+    client.backend.driver.client.publish = lambda channel, _: channels.append(channel)
+    _broadcast(client)
     return channels[0]
 
 
 def fanout_prefix(site):
-    connection = site.connect("own.", envelope="kombu", global_keyprefix=site.unique)
-    assert _broadcast_channel(connection) == f"{site.unique}own.amq.fanout/key"
+    client = site.connect("own.", envelope="kombu", global_keyprefix=site.unique)
+    assert _broadcast_channel(client) == f"{site.unique}own.amq.fanout/key"
 
 
 def fanout_patterns(site):
-    connection = site.connect(False, envelope="kombu", global_keyprefix=site.unique)
-    assert _broadcast_channel(connection).endswith(".amq.fanout")
+    client = site.connect(False, envelope="kombu", global_keyprefix=site.unique)
+    assert _broadcast_channel(client).endswith(".amq.fanout")
 
 
 def broadcast_collection(site):
-    connection = site.connect(site.unique, envelope="kombu")
-    database = _driver(connection).messages.database
+    client = site.connect(site.unique, envelope="kombu")
+    database = client.backend.driver.messages.database
     collection = database.create_collection(site.unique, capped=True, size=100_000)
-    _broadcast(connection)
+    _broadcast(client)
     assert collection.find_one({"queue": "amq.fanout"})
 
 
 def replicas(site):
     with pytest.raises(ERRORS, match="replicas"):  # the server is not in a cluster
-        _publish(site.connect(3))
+        site.connect(3).publish()
 
 
 def max_bytes(site):
-    connection = _publish(site.connect(100_000, confirm_publish=True), bytes(60_000))
+    client = site.connect(100_000, confirm_publish=True).publish(bytes(60_000))
     with pytest.raises(ERRORS):
-        _publish(connection, bytes(60_000))
+        client.publish(bytes(60_000))
 
 
 def domain(site):
@@ -387,7 +370,7 @@ user_credentials = nkeys_seed = nkeys_seed_str
 def _through_mqtt(site, value, **others):
     """Publish a message, and return the retained copy that a later subscriber receives."""
     with Connection("memory://other") as source:
-        _publish(source)
+        source.SimpleQueue("q").put("body")
         with Bridge(site.link("target", value, **others)) as bridge:
             wait_until(lambda: bridge.health()["link"].forwarded)
     with closing(MqttPeer(site.server)) as peer:

@@ -7,8 +7,6 @@ reply from the broker are written together at the end of the event-loop iteratio
 from __future__ import annotations
 
 import asyncio
-import socket
-import sys
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -19,7 +17,13 @@ from minibroker.common.forks import on_fork, release_in_child
 from minibroker.common.unix_sockets import require_unix_sockets
 
 from ... import exceptions
-from ...network.dialling import masked_url, server_name, tls_context, with_context
+from ...network.dialling import (
+    masked_url,
+    server_name,
+    set_socket_options,
+    tls_context,
+    with_context,
+)
 from ...network.nonblocking import readable
 from ...network.password_calls import token_refresh_for
 from ...network.protocol.deliveries import SocketDelivery
@@ -434,8 +438,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         is_tls = transport.get_extra_info("sslcontext") is not None
         self.transport.set_write_buffer_limits(1 if is_tls else 0, 0)
         sock = transport.get_extra_info("socket")
-        if sys.platform == "win32":  # pragma: no cover -- elsewhere, asyncio sets this option
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_socket_options(sock)
         self._socket, self._fd = sock, sock.fileno()
         on_fork(self._forked)
         self._reading.transport = self.transport
