@@ -63,23 +63,20 @@ connection. `connect_timeout` and the other options apply only to their URL.
 
 - Functions, dicts, lists and secrets ({secrets}) require `transport_options`.
 - On SQS, MongoDB, Service Bus and NATS, so do `prefix`, `region`, `envelope` and the options that
-  need `envelope`. In a URL they cause a warning.
-- Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`. On
-  SQS, Service Bus and NATS it causes a warning. MongoDB passes it to pymongo, and PostgreSQL
-  to libpq.
+  need `envelope`.
+- Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`.
+  MongoDB passes an unknown name to pymongo, and PostgreSQL to libpq.
 - A parameter without a value is ignored with a warning.
 - `as_uri()` omits `heartbeat`, the connect timeout and the `ssl_*` parameters. Use `clone()` to
   copy a connection.
 
 ## Precedence
 
-| Set in both the URL and `transport_options` | The value comes from |
-| --- | --- |
-| `heartbeat`, `connect_timeout` | the URL |
-| TLS settings | the URL, except on MQTT. `?ssl=false` cannot disable TLS. |
-| `buffer` | `transport_options` |
-| any other option on a backend other than Redis, or on MQTT | `transport_options` |
-| any other option | the URL |
+The URL overrides `transport_options`, with these exceptions:
+
+- `?ssl=false` cannot disable TLS, and `?buffer=` cannot replace the option `buffer`.
+- Two different values for an option that selects the queues raise `ValueError`: `prefix`, `region`,
+  `domain`, `master_name`, `client_id`, `envelope` and the options that need `envelope`.
 
 Both override the arguments `heartbeat`, `connect_timeout` and `ssl`, but not
 `aio.connect(recover=True)`. If several URLs set an option of the whole connection, the first one

@@ -8,7 +8,6 @@ from functools import cache
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
-from minibroker.common.advice import did_you_mean
 from minibroker.common.urls import has_own_query
 
 from .options import (
@@ -23,57 +22,49 @@ from .options import (
     parse_value,
 )
 
-_OTHER_PARAMETERS = {"azureservicebus": {"usedevelopmentemulator"}, "nats": (), "sqs": ()}
-"""The backends whose URLs accept any parameter, with the ones that are used but are no options.
-The MongoDB, PostgreSQL and MQTT code reports unknown parameters, and other URLs reject them.
+_DRIVER_PARAMETERS = {"azureservicebus": {"usedevelopmentemulator"}, "nats": (), "sqs": ()}
+"""The parameters that a backend's URL accepts besides its options, in lower case. The MongoDB,
+PostgreSQL and MQTT code checks its own.
 """
 SECRETS = frozenset(each.name for each in OPTIONS if each.kind == "secret")
 _PARAMETER = re.compile(r"[?&]([\w.-]+)=([^&]*)")
 _MONGODB_TIMEOUTS = frozenset({"connecttimeoutms", "serverselectiontimeoutms"})
-_DATA_LOCATIONS = frozenset(
+_NAMING_OPTIONS = frozenset(
     {"prefix", "region", "envelope", *(each.name for each in OPTIONS if each.envelope)}
 )
-"""The options that select where or how messages are stored. Version 0.2.0 ignored them in the URLs
-that accept any parameter, so applying them there would hide the messages that it has stored.
+_WITHOUT_NAMING_OPTIONS = frozenset({"mongodb", *_DRIVER_PARAMETERS})
+"""The backends whose URLs reject `_NAMING_OPTIONS`. Messages that were stored through such a URL
+are in the default queues, so applying the option would hide them.
 """
-
-
-def _accepts_any_parameter(scheme: str) -> bool:
-    return family_of(scheme) in {"mongodb", *_OTHER_PARAMETERS}
-
-
-def has_driver_query(scheme: str) -> bool:
-    """Return whether a URL passes its query string to the backend's driver."""
-    return has_own_query(scheme) or family_of(scheme) == "postgresql"
+DATA_LOCATIONS = _NAMING_OPTIONS | {"client_id", "domain", "master_name"}
+"""The options that select where or how messages are stored."""
 
 
 def is_for_driver(scheme: str, name: str) -> bool:
     """Return whether a URL passes on a parameter that is not one of its transport options."""
-    if family_of(scheme) == "postgresql" and name != "ssl":
-        return all(each.name != name.lower() for each in OPTIONS)
-    return has_driver_query(scheme) and name.lower() not in SECRETS
-
-
-def is_discarded_secret(scheme: str, name: str) -> bool:
-    """Return whether a parameter is a secret that causes only a warning, for compatibility."""
-    is_rejected = (scheme, name) == ("nats", "nkeys_seed_str")
-    return name.lower() in SECRETS and _accepts_any_parameter(scheme) and not is_rejected
+    family, name = family_of(scheme), name.lower()
+    if family in _DRIVER_PARAMETERS:
+        return name in _DRIVER_PARAMETERS[family]
+    if family in {"mongodb", "postgresql"}:
+        ours = OPTIONS if family == "postgresql" else (*OPTIONS, *IGNORED_KOMBU_OPTIONS)
+        return name == "ssl" or all(each.name != name for each in ours)
+    return has_own_query(scheme) and name not in SECRETS
 
 
 def options_for_urls(scheme: str) -> dict[str, Option]:
     """Return the options that a URL with this scheme may contain, by name."""
-    return _options_for_urls(scheme, frozenset(families_of(scheme)))  # `register` can change them
+    return _options_for_urls(frozenset(families_of(scheme)))  # `register` can change them
 
 
 @cache
-def _options_for_urls(scheme: str, families: frozenset[str]) -> dict[str, Option]:
+def _options_for_urls(families: frozenset[str]) -> dict[str, Option]:
     options = {
         each.name: each
         for each in OPTIONS
         if each.is_for_any({*families}) and each.kind not in {"function", "object", "secret"}
     }
-    if _accepts_any_parameter(scheme):
-        options = {name: each for name, each in options.items() if name not in _DATA_LOCATIONS}
+    if families & _WITHOUT_NAMING_OPTIONS:
+        options = {name: each for name, each in options.items() if name not in _NAMING_OPTIONS}
     if families & {"mongodb", "postgresql"}:
         del options["ssl"]  # pymongo and libpq have a parameter of this name
     if not families <= BUILT_IN:  # a third-party transport receives these in its `Address`
@@ -91,7 +82,7 @@ def url_options(scheme: str, query: str) -> dict[str, Any]:
 
 def without_options(scheme: str, query: str) -> str:
     """Return the part of a query string that a backend's own library interprets."""
-    known = _DATA_LOCATIONS.union(options_for_urls(scheme))
+    known = options_for_urls(scheme)
     pairs = parse_qsl(query, keep_blank_values=True)
     return urlencode([(name, text) for name, text in pairs if name not in known])
 
@@ -103,8 +94,11 @@ def why_not_in_url(scheme: str, name: str) -> str:
         return ""
     if not option.is_for_any(families_of(scheme)):
         return f"it is not an option of {scheme}://"
-    if name in _DATA_LOCATIONS and option.kind != "object":
-        return "pass it in transport_options"
+    if name in _NAMING_OPTIONS and option.kind != "object":
+        return (
+            f"a {scheme}:// URL never applies it. Remove it to use the default queues, or pass it "
+            "in transport_options to use other queues"
+        )
     reason = "URLs appear in logs" if option.kind == "secret" else "its value is not text"
     return f"pass it in transport_options, because {reason}"
 
@@ -120,20 +114,10 @@ def discarded_parameters(scheme: str, url: str, is_shared_directory: bool) -> It
             yield f"{ignored}: it has no value"
         elif name in known and text != last[name]:
             yield f"the URL parameter {name!r} is repeated, and only its last value applies"
-        elif is_discarded_secret(scheme, name):
-            yield f"{ignored}: {why_not_in_url(scheme, name.lower())}"
         elif name == "heartbeat" and not (name in known or text == "0" or is_shared_directory):
             yield f"{ignored}: {scheme}:// has no configurable heartbeats"
         elif name.startswith("ssl_") and scheme in {"file", "memory"}:
             yield f"{ignored}: {scheme}:// does not use the network"
-
-
-def _is_unused(family: str, name: str) -> bool:
-    if family == "mongodb":
-        return name != "ssl" and any(
-            each.name == name for each in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)
-        )
-    return family in _OTHER_PARAMETERS and name not in _OTHER_PARAMETERS[family]
 
 
 def query_warnings(scheme: str, query: str, has_envelope: bool) -> Iterator[str]:
@@ -145,6 +129,3 @@ def query_warnings(scheme: str, query: str, has_envelope: bool) -> Iterator[str]
                 yield text
         elif family == "mongodb" and name.lower() in _MONGODB_TIMEOUTS:
             yield f"the URL parameter {name!r} is ignored: use `connect_timeout` instead"
-        elif _is_unused(family, name.lower()):
-            reason = why_not_in_url(scheme, name) or f"it is unknown{did_you_mean(name, known)}"
-            yield f"the URL parameter {name!r} is ignored: {reason}"

@@ -49,8 +49,8 @@ def link_to(url, transport_options=None):
         ("amqp://h?buffer=true", "buffer", False, False),
         ("file:unused?fsync=never", "fsync", "always", "never"),
         ("redis://h?lease=1", "lease", 2, 1),
-        ("nats://h?lease=1", "lease", 2, 2),
-        ("sqs://h?max_retries=1", "max_retries", 2, 2),
+        ("nats://h?lease=1", "lease", 2, 1),
+        ("sqs://h?max_retries=1", "max_retries", 2, 1),
         ("sqs://h?connect_timeout=1", "connect_timeout", 2, 1),
         ("sqs://h?is_secure=false", "ssl", True, True),
         ("amqp://h?ssl_certfile=me.pem", "ssl", CA, {"certfile": "me.pem"}),
@@ -146,18 +146,27 @@ def test_a_blank_upper_case_or_foreign_parameter_is_reported(scheme):
 def test_a_secret_in_a_url_is_reported_without_being_shown(scheme):
     for name in (*SECRETS, *map(str.upper, SECRETS)):
         for create in (Connection, aio.connect, link_to):
-            with pytest.raises((UsageWarning, ValueError), match=name) as caught:
+            with pytest.raises(ValueError, match=name) as caught:
                 create(url_for(scheme, f"{name}=s3cret"))
             assert "s3cret" not in f"{caught.value} {caught.value.__context__}"
 
 
 @pytest.mark.parametrize("scheme", ["sqs", "mongodb", "azureservicebus", "nats"])
-def test_a_url_that_accepts_any_parameter_still_selects_the_released_queues(scheme):
-    for name in (*DATA_LOCATIONS, "manager_password", "NKEYS_SEED_STR"):
-        with pytest.warns(UsageWarning, match=f"{name!r} is ignored"):
-            connection = Connection(url_for(scheme, f"{name}=s3cret"))
-        assert address_of(connection).options == {}
-        assert name in DATA_LOCATIONS or "s3cret" not in connection.as_uri()
+def test_a_url_rejects_an_option_that_would_hide_its_stored_messages(scheme):
+    for name in DATA_LOCATIONS:
+        with pytest.raises(ValueError, match=f"invalid parameter {name!r}"):
+            Connection(url_for(scheme, f"{name}=other"))
+
+
+@pytest.mark.parametrize("create", [Connection, aio.connect, link_to])
+@pytest.mark.parametrize(
+    ("url", "name"),
+    [("postgresql://h/db", "prefix"), ("redis://h", "prefix"), ("nats://h", "domain")],
+)
+def test_a_url_and_its_options_must_select_the_same_queues(url, name, create):
+    create(f"{url}?{name}=a", transport_options={name: "a"})
+    with pytest.raises(ValueError, match=f"{name!r} .* is 'a' in the URL and 'b' in transport_"):
+        create(f"{url}?{name}=a", transport_options={name: "b"})
 
 
 def test_a_shared_directory_accepts_a_heartbeat():
