@@ -61,7 +61,7 @@ PROPERTY_CACHE_SIZE = 256
 
 
 @dataclass(slots=True, eq=False)
-class Outgoing:
+class PreparedMessage:
     """An encoded message that is ready to publish, as returned by `Producer.prepare`."""
 
     body: bytes
@@ -303,7 +303,7 @@ class Producer:
         """
         return False
 
-    def prepare(self, body: Any, routing_key: str | None = None, **options: Any) -> Outgoing:
+    def prepare(self, body: Any, routing_key: str | None = None, **options: Any) -> PreparedMessage:
         """Encode a message as `publish` would, without declaring or sending anything.
 
         Args:
@@ -337,7 +337,9 @@ class Producer:
         properties["reply_to"] = getattr(given["reply_to"], "name", given["reply_to"])
         key = self.routing_key if routing_key is None else routing_key
         exchange = given["exchange"] or self._exchange
-        return Outgoing(body, properties, exchange, key, given["mandatory"], given["timeout"])
+        return PreparedMessage(
+            body, properties, exchange, key, given["mandatory"], given["timeout"]
+        )
 
     def _can_delay(self) -> bool:
         connection = self.connection

@@ -42,7 +42,7 @@ from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
-from .shells import Shell
+from .shells import AsyncShell
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -71,10 +71,10 @@ class Channel:
 
     _transport: ChannelIO
     """The current transport channel, which may be closed."""
-    _shell: Shell[ChannelIO]
+    _shell: AsyncShell[ChannelIO]
     """The shell that `_transport` was opened on."""
     _settled: Awaitable[None]
-    """Completes when the acks and rejects on `_transport` have; see `Shell.settled`."""
+    """Completes when the acks and rejects on `_transport` have; see `AsyncShell.settled`."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
         self._client = connection
@@ -158,7 +158,7 @@ class Channel:
         lifecycle = self._lifecycle
         self._transport = lifecycle.transport
         self._directory_id = self._transport.directory_id
-        self._shell = cast("Shell[ChannelIO]", lifecycle.source)
+        self._shell = cast("AsyncShell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:

@@ -32,7 +32,7 @@ from ..transport.steps import ChannelIO
 from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog
-from .shells import Shell, open_shell
+from .shells import AsyncShell, open_shell
 from .undo import UndoTasks
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ class Connection:
         ```
     """
 
-    _shell: Shell[ChannelIO]
+    _shell: AsyncShell[ChannelIO]
     """The latest transport connection, which may be closed."""
     buffer: AsyncBuffer | None = None
     """The buffer of unconfirmed messages, or `None` without the `buffer` transport option. It
@@ -140,7 +140,7 @@ class Connection:
         self.options = options
         self._accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
-        self._lifecycle: ConnectionLifecycle[Shell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
+        self._lifecycle: ConnectionLifecycle[AsyncShell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
         """The connection's state."""
         self.undoing = UndoTasks()
         self._retry_lock = asyncio.Lock()

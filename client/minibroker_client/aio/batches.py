@@ -13,7 +13,7 @@ from ..exceptions import PublisherBlocked, PublisherRefused
 from ..message import returned_error
 from ..transport.publishes import MandatoryPublishes, nack_error
 from ..transport.steps import ChannelIO, MaybeAwaitable
-from .shells.base import Shell
+from .shells.base import AsyncShell
 
 Headers: TypeAlias = Mapping[str, Any] | None
 
@@ -45,7 +45,12 @@ class BatchPublisher:
     """
 
     def __init__(
-        self, shell: Shell[Any], raw: ChannelIO, exchange: str, routing_key: str, mandatory: bool
+        self,
+        shell: AsyncShell[Any],
+        raw: ChannelIO,
+        exchange: str,
+        routing_key: str,
+        mandatory: bool,
     ) -> None:
         self._exchange, self._routing_key = exchange, routing_key
         self._shell, self._raw, self._mandatory = shell, raw, mandatory

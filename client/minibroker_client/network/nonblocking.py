@@ -192,7 +192,7 @@ class NonBlockingSocket:
         Data that was read is in the list even if a signal handler raises. Raises `OSError`.
         """
         try:
-            into.extend(map(self._recv, (self._read_size,)))  # a single call: see `Sender`
+            into.extend(map(self._recv, (self._read_size,)))  # a single call: see `SocketWriter`
         except WOULD_BLOCK:
             return
         if into:  # a signal handler may have taken the data

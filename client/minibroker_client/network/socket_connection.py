@@ -33,7 +33,7 @@ from .protocol.connection import ProtocolConnection
 from .protocol.deliveries import SocketDelivery
 from .protocol.shell import PROGRESS_CHECKS, PendingAnswer, because_blocked
 from .reader_lock import ReaderLock
-from .socket_writer import Sender
+from .socket_writer import SocketWriter
 
 MAX_BATCH_BYTES = 64 << 10
 """The batch size, in bytes, at which data is sent without waiting for more."""
@@ -89,7 +89,7 @@ class SocketConnection(ConnectionExtras):
         """Whether publishes in confirm mode may be delayed briefly and batched."""
         self.protocol = protocol(address, self)
         self._wire = NonBlockingSocket(dial(address, default_port, tls))
-        self._sender = Sender(self.protocol, self._wire.write)
+        self._writer = SocketWriter(self.protocol, self._wire.write)
         self._inbox = self.protocol.inbox
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
@@ -325,12 +325,12 @@ class SocketConnection(ConnectionExtras):
             self._reader_lock.wait(seen, 1)
 
     def push(self, confirmed: bool = False) -> bool:
-        """Send pending data without blocking; see `Shell`."""
+        """Send pending data without blocking; see `ProtocolShell`."""
         if confirmed and (self._batches or self._buffers_publishes) and self._should_batch():
             return True
         self._wrote = True
         try:
-            return self._sender.push()
+            return self._writer.push()
         except OSError as error:
             if raised_by_signal_handler(error):
                 raise
@@ -366,7 +366,7 @@ class SocketConnection(ConnectionExtras):
             try:
                 with self.guard:
                     self._wrote = True
-                    if self._sender.push():
+                    if self._writer.push():
                         return True
             except OSError as error:
                 if raised_by_signal_handler(error):
@@ -388,11 +388,11 @@ class SocketConnection(ConnectionExtras):
     @property
     def congested(self) -> bool:
         """Whether output is waiting for space in the socket's send buffer."""
-        return self._sender.position is not None
+        return self._writer.position is not None
 
     def send_unless_stalled(self, timeout: float) -> bool:
         """Send all pending data. Return `False` after `timeout` seconds without progress."""
-        sender = self._sender
+        sender = self._writer
         position, end = sender.position, monotonic() + timeout
         while True:
             now = monotonic()
@@ -475,7 +475,7 @@ class SocketConnection(ConnectionExtras):
             self._end(None)
             return
         protocol.in_doubt = 0
-        if protocol.size and not self._sender.push():
+        if protocol.size and not self._writer.push():
             background.wake()
 
     def _on_body_data(self, size: int) -> None:
@@ -496,7 +496,7 @@ class SocketConnection(ConnectionExtras):
         """
         if self._token_refresh is not None:
             self._token_refresh.poll()
-        busy = not self._sender.idle
+        busy = not self._writer.idle
         if not self.guard.acquire(blocking=False):
             return busy
         try:
@@ -505,8 +505,8 @@ class SocketConnection(ConnectionExtras):
             elif self._next_heartbeat_time() <= now:
                 self.protocol.send_heartbeat()
                 self._last_sent = now
-            if not self._sender.idle:
-                self._sender.push()
+            if not self._writer.idle:
+                self._writer.push()
         except (OSError, ValueError):  # the application's thread detects this itself
             busy = False  # otherwise the unsent data would be retried at every poll interval
         finally:
@@ -573,10 +573,10 @@ class SocketConnection(ConnectionExtras):
     def flush_at_exit(self) -> None:
         """Send all pending data before the process exits, waiting up to `CLOSE_TIMEOUT`."""
         end = monotonic() + CLOSE_TIMEOUT
-        while not self._sender.idle and monotonic() < end:
+        while not self._writer.idle and monotonic() < end:
             if self.guard.acquire(timeout=CLOSE_TIMEOUT):
                 try:
-                    if self._sender.push():
+                    if self._writer.push():
                         return
                 finally:
                     self.guard.release()
@@ -588,7 +588,7 @@ class SocketConnection(ConnectionExtras):
         self._reader_lock, self._dispatch_lock = ReaderLock(), threading.RLock()
         self._reading = False
         self._wire.abandon()
-        self._sender.discard()
+        self._writer.discard()
         self.protocol.end(
             exceptions.ConnectionLost(
                 f"the connection to {self._url} belongs to the parent process: open a new "
@@ -618,11 +618,11 @@ class SocketConnection(ConnectionExtras):
     def _end(self, error: Exception | None) -> None:
         background.remove(self)
         with self.guard:
-            if not self._sender.idle and error is None:
+            if not self._writer.idle and error is None:
                 with suppress(OSError):
-                    self._sender.push()  # such as connection.close-ok
+                    self._writer.push()  # such as connection.close-ok
             self._wire.close()
-            self._sender.discard()
+            self._writer.discard()
             self.protocol.end(error)
             if (on_events := self.on_events) is not None:
                 on_events()

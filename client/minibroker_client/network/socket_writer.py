@@ -1,7 +1,7 @@
 """Writing to a socket in a way that a signal handler or a finalizer may interrupt at any point.
 
-`Sender` follows the rule in `protocol.output`: no call, loop or new container between checking its
-state and acting on it.
+`SocketWriter` follows the rule in `protocol.output`: no call, loop or new container between
+checking its state and acting on it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from .nonblocking import WOULD_BLOCK
 from .protocol.output import OutputBuffer
 
 
-class Sender:
+class SocketWriter:
     """Writes a protocol's output buffer to the socket. Callers must hold the connection's guard.
 
     The number of bytes written is stored by the same call that writes them. At every moment, each

@@ -105,7 +105,7 @@ class Session(Protocol):
 
 
 class Host(Protocol):
-    """The client connection on which a `Sender` publishes."""
+    """The client connection on which an `OutboxSender` publishes."""
 
     lock: RLock
     """Protects the stored messages."""

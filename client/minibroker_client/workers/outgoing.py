@@ -29,7 +29,7 @@ class JobMessage(TrackedMessage):
 
 
 @dataclass(slots=True, eq=False)
-class Outgoing:
+class OutgoingJob:
     """The destination and the options of one `send` or `send_many`."""
 
     queue: str

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.network.protocol.connection import ProtocolConnection
-from minibroker_client.network.socket_writer import Sender
+from minibroker_client.network.socket_writer import SocketWriter
 from minibroker_client.transport.base import Address
 
 from ...support.tracing import run_profiled
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 
-class Shell:
+class ProtocolShell:
     guard = threading.RLock()
 
 
@@ -43,9 +43,9 @@ class Sink:
         return len(piece)
 
 
-def create_sender(sink: Sink) -> tuple[ProtocolConnection, Sender]:
-    output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
-    return output, Sender(output, sink.write)
+def create_sender(sink: Sink) -> tuple[ProtocolConnection, SocketWriter]:
+    output = ProtocolConnection(Address("amqp"), ProtocolShell())  # type: ignore[arg-type]  # a stub
+    return output, SocketWriter(output, sink.write)
 
 
 @pytest.mark.integration
@@ -118,7 +118,7 @@ class Pipe:
     def taken(self) -> bytes:
         return b"".join(self._taken)
 
-    def send_all(self, sender: Sender) -> None:
+    def send_all(self, sender: SocketWriter) -> None:
         while not sender.push():
             self.empty()
 
@@ -147,12 +147,12 @@ def test_a_handler_may_send_or_raise_at_any_point(
     first, second, third = (letter * size for letter in (b"1", b"2", b"h"))
     for moment in range(1, 500):
         pipe = Pipe()
-        output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
-        sender = Sender(output, pipe.write)
+        output = ProtocolConnection(Address("amqp"), ProtocolShell())  # type: ignore[arg-type]  # a stub
+        sender = SocketWriter(output, pipe.write)
         seen = 0
 
         def handler(
-            output: ProtocolConnection = output, sender: Sender = sender, pipe: Pipe = pipe
+            output: ProtocolConnection = output, sender: SocketWriter = sender, pipe: Pipe = pipe
         ) -> None:
             output.put(third)
             pipe.send_all(sender)

@@ -31,7 +31,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.local.model_channel import MemoryChannel
 from minibroker_client.outbox.expiry import Clock, with_remaining_ttl
-from minibroker_client.outbox.sender import Sender
+from minibroker_client.outbox.sender import OutboxSender
 from minibroker_client.outbox.spool import DECLARATIONS, Spool, StoredMessage
 
 from ...support.counting import calls
@@ -336,11 +336,11 @@ def test_only_an_ack_deletes_a_message(device, real_broker, monkeypatch, answer,
         scripted.raw = SimpleNamespace(answer=lambda _: answer)
         settle(sender, scripted)
 
-    settle = Sender._settle
+    settle = OutboxSender._settle
     declare(real_broker)
     with device.start() as connection, monkeypatch.context() as patch:
         connection.connect()
-        patch.setattr(Sender, "_settle", settle_with_answer)
+        patch.setattr(OutboxSender, "_settle", settle_with_answer)
         connection.Producer().publish(b"1", routing_key="q")
         assert [each.reason for each in connection.buffer.refused] == reasons
         assert len(connection.buffer) == stored
@@ -351,7 +351,7 @@ def test_only_an_ack_deletes_a_message(device, real_broker, monkeypatch, answer,
 def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
     device, real_broker, monkeypatch
 ):
-    settle = Sender._settle
+    settle = OutboxSender._settle
 
     def settle_in_reverse(sender, channel):
         channel.attempts = dict(sorted(channel.attempts.items(), reverse=True))
@@ -362,7 +362,7 @@ def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
             producer.publish(body, routing_key="later")
 
     device.publish_offline(publish)
-    monkeypatch.setattr(Sender, "_settle", settle_in_reverse)
+    monkeypatch.setattr(OutboxSender, "_settle", settle_in_reverse)
     with device.start() as connection:
         assert flush_and_count(connection) == 3
         assert [each.body for each in connection.buffer.refused] == [b"0", b"1", b"2"]
@@ -427,9 +427,9 @@ def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones
     device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, is_offline: bool
 ) -> None:
     opened: list[None] = []
-    open_channel = Sender._open_channel
+    open_channel = OutboxSender._open_channel
     monkeypatch.setattr(
-        Sender, "_open_channel", lambda sender: opened.append(None) or open_channel(sender)
+        OutboxSender, "_open_channel", lambda sender: opened.append(None) or open_channel(sender)
     )
     declare(real_broker)
     device.proxy.refusing = is_offline

@@ -18,7 +18,7 @@ from ...transport.base import Listener, PropertyValues
 from ...transport.publishes import PublishTracker
 from ...transport.steps import ChannelIO, MaybeAwaitable, resolve
 from ..async_channel import CONNECTION_ERRORS
-from ..shells import Shell
+from ..shells import AsyncShell
 
 FATAL_ERRORS = (*CONNECTION_ERRORS, PublisherBlocked)
 """The errors of a publish in flight that are no verdict on its message."""
@@ -30,7 +30,10 @@ class LoopChannel(SendingChannel):
     _raw: ChannelIO
 
     def __init__(
-        self, shell: Shell[ChannelIO], on_answer: Callable[[], None], on_blocked: Callable[[], None]
+        self,
+        shell: AsyncShell[ChannelIO],
+        on_answer: Callable[[], None],
+        on_blocked: Callable[[], None],
     ) -> None:
         self._shell, self._on_answer, self._on_blocked = shell, on_answer, on_blocked
         self.publish_tracker = PublishTracker()

@@ -8,7 +8,7 @@ from typing import Self, cast
 from ...outbox.offline import OfflineChannel
 from ...transport.base import Listener
 from ...transport.steps import ChannelIO
-from ..shells import COMPLETED, Shell
+from ..shells import COMPLETED, AsyncShell
 
 
 class _LostChannel(OfflineChannel):
@@ -23,7 +23,7 @@ class _LostChannel(OfflineChannel):
 
 
 class _OfflineShell:
-    """The part of `Shell` that is used while a shell is closed."""
+    """The part of `AsyncShell` that is used while a shell is closed."""
 
     closed = is_synchronous = True
     reason = None
@@ -44,4 +44,4 @@ class _OfflineShell:
         pass
 
 
-OFFLINE = cast("Shell[ChannelIO]", _OfflineShell())
+OFFLINE = cast("AsyncShell[ChannelIO]", _OfflineShell())

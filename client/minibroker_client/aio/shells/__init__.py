@@ -1,6 +1,6 @@
 """Shells, which adapt a transport to the event loop: socket, in-process or threaded.
 
-`base.Shell` declares the interface that the three shells implement.
+`base.AsyncShell` declares the interface that the three shells implement.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 from ...transport import get_transport
 from ...transport.base import Address
 from ...transport.steps import ChannelIO
-from .base import COMPLETED, Shell
+from .base import COMPLETED, AsyncShell
 from .local import LocalShell
 from .sockets import SocketShell
 
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from ...local.memory import LocalTransport
     from ...network.amqp import SocketTransport
 
-__all__ = ["COMPLETED", "Shell", "open_shell"]
+__all__ = ["COMPLETED", "AsyncShell", "open_shell"]
 
 
 async def open_shell(
     address: Address, on_event: Callable[[], None], on_lost: Callable[[], None]
-) -> Shell[ChannelIO]:
+) -> AsyncShell[ChannelIO]:
     """Connect with the shell that suits the address's transport.
 
     Args:
@@ -54,4 +54,4 @@ async def open_shell(
         shell = await ThreadedShell.connect(backend, address, on_event, on_lost)
     else:
         shell = LocalShell(cast("LocalTransport", transport).connect(address), on_event, on_lost)
-    return cast("Shell[ChannelIO]", shell)
+    return cast("AsyncShell[ChannelIO]", shell)

@@ -26,7 +26,7 @@ class CompletedCall:
 COMPLETED = CompletedCall()
 
 
-class Shell(ConnectionIO, Protocol[C]):
+class AsyncShell(ConnectionIO, Protocol[C]):
     """One transport connection, adapted to one event loop. `C` is the type of its channels.
 
     A publish awaits `ready`, calls the channel's `publish`, and then awaits `confirmed` in confirm

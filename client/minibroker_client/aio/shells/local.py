@@ -19,7 +19,7 @@ from minibroker.jobs.features import FEATURES
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
-from .base import COMPLETED, Shell
+from .base import COMPLETED, AsyncShell
 
 if TYPE_CHECKING:
     from minibroker.jobs.requests import JobRequest
@@ -57,7 +57,7 @@ def _is_persistent(channel: MemoryChannel) -> TypeGuard[PersistentChannel]:
     return channel.is_persistent  # importing the class would load the broker's model
 
 
-class LocalShell(Shell["MemoryChannel"]):
+class LocalShell(AsyncShell["MemoryChannel"]):
     """A connection to an in-process broker, in one event loop."""
 
     is_synchronous = True
@@ -120,7 +120,7 @@ class LocalShell(Shell["MemoryChannel"]):
 
     @property
     def job_runner(self) -> Callable[[JobRequest], JobResult]:
-        """The function for job requests; see `Shell.job_runner`."""
+        """The function for job requests; see `AsyncShell.job_runner`."""
         return self._inner.run_job_request
 
     def channel(self, listener: Listener) -> MemoryChannel:
@@ -153,7 +153,7 @@ class LocalShell(Shell["MemoryChannel"]):
             self._abandon_confirms()
 
     def dispatch(self) -> bool:
-        """Dispatch one delivery or event; see `Shell.dispatch`."""
+        """Dispatch one delivery or event; see `AsyncShell.dispatch`."""
         if not self._events_left:
             self._wake()
             return False
@@ -176,7 +176,7 @@ class LocalShell(Shell["MemoryChannel"]):
         timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
         confirming: bool,
     ) -> float:
-        """Wait while the broker blocks publishers; see `Shell.ready`."""
+        """Wait while the broker blocks publishers; see `AsyncShell.ready`."""
         while self._flow_control.blocks_all and (reason := self._watch_flow_control()) is not None:
             assert self._unblocked is not None
             try:
@@ -190,7 +190,7 @@ class LocalShell(Shell["MemoryChannel"]):
         return 0
 
     async def wait_for_disk(self, seconds: float) -> None:
-        """Wait for a full data directory; see `Shell.wait_for_disk`."""
+        """Wait for a full data directory; see `AsyncShell.wait_for_disk`."""
         if self._watch_flow_control() is not None and self._unblocked is not None:
             await asyncio.wait([self._unblocked], timeout=min(seconds, CLAIM_INTERVAL))
 
@@ -200,7 +200,7 @@ class LocalShell(Shell["MemoryChannel"]):
             await _Written(channel, False, inf if stall_timeout is None else stall_timeout)
 
     def settled(self, channel: MemoryChannel) -> Awaitable[None]:
-        """Return an awaitable for the channel's acks so far; see `Shell.settled`."""
+        """Return an awaitable for the channel's acks so far; see `AsyncShell.settled`."""
         return _Written(channel, True) if _is_persistent(channel) else COMPLETED
 
     def write_out(self) -> None:
@@ -227,7 +227,7 @@ class LocalShell(Shell["MemoryChannel"]):
     async def confirmed(
         self, channel: MemoryChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
-        """Wait for the confirm of a publish; see `Shell.confirmed`."""
+        """Wait for the confirm of a publish; see `AsyncShell.confirmed`."""
         acked = channel.answer(number)
         if acked is None and not channel.closed:
             arrived = self._loop.create_future()

@@ -31,7 +31,7 @@ from ...network.protocol.shell import PendingAnswer, because_blocked, stall_erro
 from ...transport import deadlines
 from ...transport.base import Address, Listener
 from ...transport.steps import MaybeAwaitable
-from .base import Shell
+from .base import AsyncShell
 from .stalls import unless_stalled
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ class Answer:
             self.reading.add_waiters(-1)
 
 
-class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
+class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
     """A connection over a socket, in one event loop."""
 
     is_synchronous = False
@@ -212,7 +212,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
                 lambda: self, host, address.port or default_port, ssl=context, server_hostname=name
             )
 
-    # -- `Shell`
+    # -- `AsyncShell`
 
     @property
     def closed(self) -> bool:
@@ -250,7 +250,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         return self.protocol.channel(listener)
 
     def dispatch(self) -> bool:
-        """Dispatch one delivery or event; see `Shell.dispatch`."""
+        """Dispatch one delivery or event; see `AsyncShell.dispatch`."""
         protocol = self.protocol
         if protocol.urgent:  # never deferred: a return must be handled before its confirm
             protocol.urgent.popleft()()
@@ -282,7 +282,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
         confirming: bool,
     ) -> float:
-        """Wait until the broker accepts publishes and the socket is writable; see `Shell.ready`.
+        """Wait until the broker accepts publishes and the socket is writable.
 
         Without confirms, a message sent to a broker that has disconnected would be lost silently,
         so the event loop first reads any available input.
@@ -323,7 +323,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     async def confirmed(
         self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
-        """Wait for the confirm of a publish; see `Shell.confirmed`."""
+        """Wait for the confirm of a publish; see `AsyncShell.confirmed`."""
         if not channel.publish_tracker.is_pending(number):
             return channel.publish_tracker.take(number)
         if stall_timeout is None:
@@ -338,7 +338,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
     def when_confirmed(
         self, channel: ProtocolChannel, number: int, callback: Callable[[bool | Exception], None]
     ) -> bool:
-        """Pass the confirm of a publish to a callback; see `Shell.when_confirmed`."""
+        """Pass the confirm of a publish to a callback; see `AsyncShell.when_confirmed`."""
 
         def done(is_answered: bool) -> None:
             self._reading.add_waiters(-1)
@@ -388,7 +388,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
             self.transport.abort()
             await asyncio.wait([self._socket_closed])
 
-    # -- `network.protocol.shell.Shell`
+    # -- `network.protocol.shell.ProtocolShell`
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Answer:
         """Schedule a write of the pending output, and return an awaitable for the reply."""

@@ -23,7 +23,7 @@ from ...remote.driver import Features, SupportsCountLimit
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
 from ...transport.publishes import PublishTracker
 from ...transport.steps import MaybeAwaitable
-from .base import Shell
+from .base import AsyncShell
 from .call_queue import CALL, GET, SEND, CallQueue
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ class ThreadedChannel:
         self._shell.send_nowait(partial(self.raw.reject, tag, requeue))
 
 
-class ThreadedShell(Shell[ThreadedChannel]):
+class ThreadedShell(AsyncShell[ThreadedChannel]):
     """A connection to a backend, in one event loop."""
 
     is_synchronous = False
@@ -412,7 +412,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
     async def confirmed(
         self, channel: ThreadedChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
-        """Send the batch that holds a publish, and return its confirm; see `Shell.confirmed`."""
+        """Send the batch that holds a publish, and return its confirm."""
         confirms = channel.raw.publish_tracker
         if self.is_unsent(confirms, number):
             await self.call(partial(channel.raw.flush, "basic.publish"))

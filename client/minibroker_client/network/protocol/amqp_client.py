@@ -40,7 +40,7 @@ from .connection import MAX_CHANNELS, ProtocolConnection
 from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .replies import pop_pending
-from .shell import Shell
+from .shell import ProtocolShell
 
 FRAME_MAX = 131_072
 """The largest frame size in bytes that the client negotiates."""
@@ -205,7 +205,7 @@ class AMQPConnection(ProtocolConnection):
     is_erlang = False
     """Whether the broker is a real RabbitMQ. MiniBroker reports the same product name."""
 
-    def __init__(self, address: Address, shell: Shell) -> None:
+    def __init__(self, address: Address, shell: ProtocolShell) -> None:
         super().__init__(address, shell)
         self._login = sasl_response(address)
         self.max_body_per_frame = FRAME_MAX - FRAME_OVERHEAD

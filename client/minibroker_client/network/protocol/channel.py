@@ -1,7 +1,7 @@
 """The channel logic that both protocols share. It implements `transport.base.TransportChannel`.
 
 Reading and writing require the shell's guard. A method that waits for a reply returns the result of
-`Shell.perform`.
+`ProtocolShell.perform`.
 """
 
 from __future__ import annotations

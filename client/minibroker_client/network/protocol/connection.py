@@ -24,7 +24,7 @@ from .channel import ProtocolChannel
 from .deliveries import Inbox, SocketDelivery, Subscription
 from .output import OutputBuffer
 from .replies import close_error, pop_pending
-from .shell import PendingAnswer, Shell
+from .shell import PendingAnswer, ProtocolShell
 
 logger = logging.getLogger(__name__)
 MAX_CHANNELS = 0xFFFF
@@ -40,7 +40,7 @@ class ProtocolConnection(OutputBuffer):
     heartbeat_frame: bytes
     channel_type: type[ProtocolChannel]
 
-    def __init__(self, address: Address, shell: Shell) -> None:
+    def __init__(self, address: Address, shell: ProtocolShell) -> None:
         super().__init__(shell)
         self.address = address
         self.channels: dict[int, ProtocolChannel] = {}

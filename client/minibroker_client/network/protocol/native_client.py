@@ -55,7 +55,7 @@ from .deliveries import BridgeDelivery, Route, SocketDelivery, SourceInfo, cache
 from .login import check_offered, client_properties, sasl_response
 from .output import BATCH
 from .replies import pop_pending
-from .shell import Shell
+from .shell import ProtocolShell
 
 LONG = 1 << 63
 """An integer that msgpack encodes at its full 64-bit width."""
@@ -280,7 +280,7 @@ class NativeConnection(ProtocolConnection):
     channel_type = NativeChannel
     channels: dict[int, NativeChannel]  # type: ignore[assignment]  # all are of `channel_type`
 
-    def __init__(self, address: Address, shell: Shell) -> None:
+    def __init__(self, address: Address, shell: ProtocolShell) -> None:
         super().__init__(address, shell)
         self._login = sasl_response(address)
         self._reader = Reader(2 * FRAME_MAX)

@@ -3,7 +3,7 @@
 Such code runs in the thread that it interrupts, so no lock excludes it. Python runs it only at a
 call, at a loop's backward jump or when a container is created. Related updates here have none of
 these between them, so it sees either all of them or none. Only `OutputBuffer` and
-`network.socket_writer.Sender` may change this state. See "The send path" in docs/design/client.md.
+`SocketWriter` may change this state. See "The send path" in docs/design/client.md.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from minibroker.wire.native import LARGE_BODY_SIZE, PUBLISH, coalesce, frame
 
 from ...transport.publishes import PublishTracker
-from .shell import PendingAnswer, Shell
+from .shell import PendingAnswer, ProtocolShell
 
 BATCH = 64 << 10
 """Maximum size of a batch of publishes, in bytes. A single message may be larger."""
@@ -35,7 +35,7 @@ class SendingChannel(Protocol):
 class OutputBuffer:
     """The frames that the shell has not taken yet. Except for `put`, callers must hold `guard`."""
 
-    def __init__(self, shell: Shell) -> None:
+    def __init__(self, shell: ProtocolShell) -> None:
         self.shell = shell
         self.guard = shell.guard
         self.out: list[bytes | memoryview] = []

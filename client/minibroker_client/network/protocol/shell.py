@@ -1,4 +1,4 @@
-"""Pending replies, and the `Shell` interface that the owner of a protocol's socket implements."""
+"""Pending replies, and the interface that the owner of a protocol's socket implements."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def answered(method: str, value: object = None) -> PendingAnswer:
     return pending
 
 
-class Shell(Protocol):
+class ProtocolShell(Protocol):
     """The I/O operations that a protocol requires from the owner of its socket."""
 
     @property

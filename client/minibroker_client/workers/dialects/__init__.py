@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ...aio.shells.base import Shell
+from ...aio.shells.base import AsyncShell
 from ...settings.parameters import Parameters
 from ..channel_pool import ChannelPool
 from .backends import BackendDialect
@@ -19,7 +19,7 @@ from .rabbitmq import Dialect
 __all__ = ["Dialect", "dialect_for"]
 
 
-def dialect_for(pool: ChannelPool, shell: Shell[Any], urls: Sequence[Parameters]) -> Dialect:
+def dialect_for(pool: ChannelPool, shell: AsyncShell[Any], urls: Sequence[Parameters]) -> Dialect:
     """Create the dialect of a connection to the first of `urls`."""
     if shell.is_backend:
         return BackendDialect(pool, shell, urls[0])

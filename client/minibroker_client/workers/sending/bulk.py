@@ -9,7 +9,7 @@ from typing import Any, Self
 from minibroker.common.signals import raised_by_signal_handler
 
 from ...exceptions import SendManyError, UnconfirmedJob
-from ..outgoing import JobMessage, Outgoing
+from ..outgoing import JobMessage, OutgoingJob
 
 BATCH_SIZE = 500
 """The maximum number of jobs in a batch, which is published without yielding to the event loop."""
@@ -25,7 +25,7 @@ class BulkSend:
 
     def __init__(
         self,
-        outgoing: Outgoing,
+        outgoing: OutgoingJob,
         bodies: object,
         id_of: Callable[[Any], str] | None,
         in_transaction: bool = False,

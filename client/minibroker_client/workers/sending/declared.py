@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from ...queue import Queue
 from ..common import logger
 from ..dialects.declarations import declare_work_queue
-from ..outgoing import Outgoing
+from ..outgoing import OutgoingJob
 from ..sessions import Session
 
 if TYPE_CHECKING:
@@ -25,25 +25,25 @@ class DeclaredQueues:
         """The arguments that the broker has accepted, or `None` if the queue may have others."""
         self._checked: set[str] = set()
 
-    def is_outdated(self, outgoing: Outgoing, session: Session) -> bool:
+    def is_outdated(self, outgoing: OutgoingJob, session: Session) -> bool:
         """Return whether a send has a definition that was not declared on this connection."""
         declared_on, definition = self._latest.get(outgoing.queue, (None, None))
         is_current = declared_on is session and definition is outgoing.definition
         return outgoing.definition is not None and not is_current
 
-    async def declare(self, outgoing: Outgoing, session: Session) -> None:
+    async def declare(self, outgoing: OutgoingJob, session: Session) -> None:
         """Declare the queue of a send."""
         queue, definition = outgoing.queue, outgoing.definition
         self._arguments[queue] = await declare_work_queue(session.pool, queue, definition)
         self._latest[queue] = session, definition
 
-    def has_unchecked_priority(self, outgoing: Outgoing) -> bool:
+    def has_unchecked_priority(self, outgoing: OutgoingJob) -> bool:
         """Return whether this is the first send with a priority to a queue of known arguments."""
         if not outgoing.priority or outgoing.queue in self._checked:
             return False
         return self._arguments.get(outgoing.queue) is not None
 
-    async def check_priority(self, outgoing: Outgoing, session: Session) -> None:
+    async def check_priority(self, outgoing: OutgoingJob, session: Session) -> None:
         """Log a warning if a send's priority is known to have no effect, once for each queue."""
         if not self.has_unchecked_priority(outgoing):
             return

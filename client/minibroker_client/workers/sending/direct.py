@@ -33,7 +33,7 @@ from ...transport.deadlines import REPLY_GRACE, ReplyDeadline
 from ...transport.publishes import nack_error
 from ...transport.steps import TRANSPORT_ERRORS
 from ..dialects.data_directory import DirectoryDialect
-from ..outgoing import JobMessage, Outgoing
+from ..outgoing import JobMessage, OutgoingJob
 from ..sessions import Session
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class DirectSender(ABC, Generic[ConnectionT]):
             channel.call(ConfirmSelect())
         return channel
 
-    def try_send(self, outgoing: Outgoing, message: JobMessage) -> bool:
+    def try_send(self, outgoing: OutgoingJob, message: JobMessage) -> bool:
         """Send a message, or return `False` if the event loop must declare, wait or reconnect."""
         timeout = min(inf if outgoing.timeout is None else outgoing.timeout, threading.TIMEOUT_MAX)
         tracer = trace_hooks.tracer

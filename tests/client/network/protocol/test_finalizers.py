@@ -11,7 +11,7 @@ from itertools import count
 import pytest
 
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
-from minibroker_client.network.socket_writer import Sender
+from minibroker_client.network.socket_writer import SocketWriter
 
 from ....support.tracing import run_traced
 
@@ -40,7 +40,7 @@ def run_with_finalizer(operation, finalizer, step):
 
 
 class Session:
-    """A channel that holds two unacked messages, and writes through a `Sender`."""
+    """A channel that holds two unacked messages, and writes through a `SocketWriter`."""
 
     def __init__(self, pair, confirms):
         self.pair, self.channel = pair, pair.channel()
@@ -50,7 +50,7 @@ class Session:
         self.channel.consume(self.queue, pair.deliveries.append)
         pair.publish(self.channel, b"a", b"b", routing_key=self.queue)
         pair.drain()
-        self.sender = Sender(pair.client, self.write)
+        self.sender = SocketWriter(pair.client, self.write)
 
     def write(self, data):
         self.pair.server.receive(bytes(data))
