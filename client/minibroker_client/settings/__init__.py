@@ -1,1 +1,1 @@
-"""Connection settings: URL parsing, connection parameters and transport options."""
+"""What an application specifies: URLs, connection parameters, options and keyword arguments."""
