@@ -708,9 +708,9 @@ class Connection:
         return self.parameters.as_uri(include_password, mask)
 
     def identity(self) -> tuple[object, ...]:
-        """Return a key that is equal for connections with the same broker, user and options."""
+        """Return a key that is equal for connections with the same class, broker and settings."""
         options = repr(self.parameters.ssl), repr(self.transport_options)
-        return (*self.parameters.identity(), self.login_method, *options)
+        return (type(self), *self.parameters.identity(), self.login_method, *options)
 
     def supports_exchange_type(self, exchange_type: str) -> bool:
         """Check whether the transport supports an exchange type.
@@ -951,7 +951,8 @@ class Connection:
     def clone(self, **kwargs: Any) -> Self:
         """Create a new, unconnected connection with the same class and settings.
 
-        As in Kombu, a subclass's constructor must accept the keyword arguments of `Connection`.
+        As in Kombu, the constructor is called again, with the keyword arguments from `settings`. A
+        subclass with arguments of its own adds them there.
 
         Args:
             **kwargs: Constructor arguments to override.
@@ -1026,11 +1027,18 @@ def _unpickled(
     `settings` and `query` describe the current URL. `base` has the values that this URL overrides,
     which still apply to the alternates.
     """
-    if isinstance(settings["hostname"], str):  # a single host, even if it has a semicolon
-        settings = {**settings, "hostname": [settings["hostname"]]}
+    if isinstance(host := settings["hostname"], str) and ";" in host:  # it is still a single host
+        settings = {**settings, "hostname": [host]}
     connection = kind.__new__(kind)
     connection._copied_query = query
-    kind.__init__(connection, **settings)
+    try:
+        kind.__init__(connection, **settings)
+    except TypeError as error:
+        error.add_note(
+            f"A copy of a connection is created with {kind.__name__}(**connection.settings()), "
+            "which passes the URL as `hostname`. Override `settings` to add other arguments."
+        )
+        raise
     connection._base = replace(connection._base, **base or {})
     connection.parameters = connection._first = replace(
         connection.parameters, **{name: settings[name] for name in base or ()}

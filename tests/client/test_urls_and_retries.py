@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client import Channel, Connection, Consumer, Producer, Queue
+from minibroker_client import Channel, Connection, Consumer, Producer, Queue, pools
 from minibroker_client.connection import is_connection
 from minibroker_client.exceptions import (
     MessageNacked,
@@ -94,9 +94,12 @@ def test_a_clone_connects_to_the_same_broker(broker: Broker) -> None:
 
 
 class Audited(Connection):
-    def __init__(self, *args, **kwargs):
-        super().__init__(*args, **kwargs)
-        self.calls = []
+    def __init__(self, hostname, auditor="", **kwargs):
+        super().__init__(hostname.strip(), **kwargs)
+        self.auditor = auditor
+
+    def settings(self):
+        return {**super().settings(), "auditor": self.auditor}
 
 
 @pytest.mark.parametrize(
@@ -111,8 +114,24 @@ class Audited(Connection):
     ids=["clone", "clone with a URL", "copy", "pickle", "pool"],
 )
 def test_a_copy_of_a_connection_keeps_its_subclass(duplicate):
-    other = duplicate(Audited("redis://h?lease=5"))
-    assert (type(other), other.calls, other.parameters.query) == (Audited, [], "lease=5")
+    other = duplicate(Audited("redis://h?lease=5", "me"))
+    assert (type(other), other.auditor, other.parameters.query) == (Audited, "me", "lease=5")
+
+
+def test_a_subclass_does_not_share_a_pool_with_plain_connections():
+    group = pools.Connections(limit=1)
+    for kind in (Audited, Connection):
+        with group[kind("memory://")].acquire() as pooled:
+            assert type(pooled) is kind
+
+
+def test_a_subclass_that_cannot_be_copied_gets_advice():
+    class Renamed(Connection):
+        def __init__(self, url="memory://", **kwargs):
+            super().__init__(url, **kwargs)
+
+    with pytest.raises(TypeError, match=r"Renamed\(\*\*connection.settings\(\)\)"):
+        Renamed().clone()
 
 
 def test_an_unpickled_connection_is_not_connected() -> None:
