@@ -91,7 +91,9 @@ def why_not_in_url(scheme: str, name: str) -> str:
     """Explain why a URL cannot contain an option. Returns an empty string for any other name."""
     option = next((each for each in OPTIONS if each.name == name), None)
     if option is None:
-        return ""
+        families = families_of(scheme)
+        reasons = (each for each in IGNORED_KOMBU_OPTIONS if each.is_for_any(families))
+        return next((each.description for each in reasons if each.name == name), "")
     if not option.is_for_any(families_of(scheme)):
         return f"it is not an option of {scheme}://"
     if name in _NAMING_OPTIONS and option.kind != "object":

@@ -169,6 +169,11 @@ def test_a_url_and_its_options_must_select_the_same_queues(url, name, create):
         create(f"{url}?{name}=a", transport_options={name: "b"})
 
 
+def test_an_ignored_kombu_option_in_a_url_is_rejected_with_the_reason():
+    with pytest.raises(ValueError, match="'socket_timeout' .* fixed at 10 seconds"):
+        Connection("redis://h?socket_timeout=5")
+
+
 def test_a_shared_directory_accepts_a_heartbeat():
     assert address_of(Connection("file:unused?heartbeat=5&shared=true")).heartbeat == 5
 
