@@ -141,8 +141,8 @@ def test_an_nkey_authenticates_from_a_file_or_a_string(
     assert_delivers(server.url, nkeys_seed=str(file))
     assert_delivers(f"{server.url}?nkeys_seed={quote(str(file))}")
     assert_delivers(server.url, nkeys_seed_str=user.seed)
-    with pytest.warns(UserWarning, match="URL parameter 'nkeys_seed' is ignored"):
-        assert_delivers(f"{server.url}?nkeys_seed=missing", nkeys_seed=file)
+    with pytest.warns(UserWarning, match="'nkeys_seed' is ignored: the URL overrides it"):
+        assert_delivers(f"{server.url}?nkeys_seed={quote(str(file))}", nkeys_seed="missing")
     with pytest.raises(DriverError, match="Authorization Violation: .* option nkeys_seed_str"):
         NatsDriver(address_at(server.port, nkeys_seed_str=Key("other").seed))
 
