@@ -11,6 +11,7 @@ uses on its stores.
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -28,6 +29,9 @@ COPY_RETRY_DELAY = 200
 
 class AbstractCommitter:
     """The object that commits a journal's pending changes."""
+
+    write_out: Callable[..., str | None]
+    """Writes the pending changes to the operating system, and returns the reason if that fails."""
 
     @property
     @abstractmethod
@@ -81,6 +85,10 @@ class ChannelJournal:
     """The message bytes that may be added before publishers are blocked until the next commit."""
     large_size: int = 1 << 62
     """The size above which a message or transaction must first claim its disk space."""
+    declarations: int = 0
+    """The number of declarations, deletions and purges that have changed durable state."""
+    written_declarations: int = 0
+    """The number of `declarations` that are known to survive a kill."""
 
     @property
     @abstractmethod

@@ -9,23 +9,50 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..errors import NotImplementedByBroker
+from ..errors import InternalError, NotImplementedByBroker
 from ..wire.amqp import spec
 from .channel import Channel
+
+
+class NotWritten(InternalError):
+    """A method has taken effect, but its change is not in the data directory yet."""
+
+    reply: spec.MethodRecord | None = None
+    """The method's reply, for a caller that can wait until the write has been repeated."""
 
 
 def call(channel: Channel, method: spec.MethodRecord) -> spec.MethodRecord | None:
     """Execute a method from `METHODS` on a channel and return its reply, or None if it has none.
 
-    An `AMQPError` propagates and leaves the channel open.
+    A durable change is written to the operating system first, so that it survives a kill. An
+    `AMQPError` propagates and leaves the channel open.
     """
     handler, reply_type = METHODS[type(method)]
+    journal = channel.journal
+    before = 0 if journal is None else journal.declarations
     result = handler(channel, method)
-    if reply_type is None or getattr(method, "nowait", False):
-        return None
-    if result is None:
-        return reply_type()
-    return reply_type(*result) if isinstance(result, tuple) else reply_type(result)
+    reply = None
+    if reply_type is not None and not getattr(method, "nowait", False):
+        if result is None:
+            reply = reply_type()
+        else:
+            reply = reply_type(*result) if isinstance(result, tuple) else reply_type(result)
+    if journal is not None and (count := journal.declarations) != journal.written_declarations:
+        if (failure := journal.committer.write_out()) is None:
+            journal.written_declarations = count
+        elif count != before:  # otherwise consumers could not start while the disk fails
+            error = NotWritten(f"{failure}. The operation may still take effect later")
+            error.reply = reply
+            raise error
+    return reply
+
+
+def _purge(channel: Channel, method: spec.QueuePurge) -> int:
+    count = channel.purge_queue(method.queue)
+    if count and channel.journal is not None:
+        with channel.lock:
+            channel.journal.declarations += 1
+    return count
 
 
 def _flow(_: Channel, method: spec.ChannelFlow) -> bool:
@@ -90,7 +117,7 @@ METHODS: dict[
         lambda channel, it: channel.delete_queue(it.queue, it.if_unused, it.if_empty),
         spec.QueueDeleteOk,
     ),
-    spec.QueuePurge: (lambda channel, it: channel.purge_queue(it.queue), spec.QueuePurgeOk),
+    spec.QueuePurge: (_purge, spec.QueuePurgeOk),
     spec.QueueUnbind: (
         lambda channel, it: channel.unbind_queue(
             it.queue, it.exchange, it.routing_key, it.arguments

@@ -35,7 +35,7 @@ from ..model.flow_control import ADMITTED
 from ..model.limits import check_size
 from ..model.message import Message
 from ..model.message_size import properties_size
-from ..model.method_table import METHODS, call
+from ..model.method_table import METHODS, NotWritten, call
 from ..model.queues import Entry
 from ..wire.amqp import spec
 from ..wire.amqp.frames import Piece, method_frame
@@ -122,7 +122,8 @@ class MethodConnection(ServerConnection):
         self.in_flight_allowance = 0
         """Message bytes that are still accepted on a full disk. See `directory_output`."""
         self.awaits_receipt = False
-        """Whether the output includes a `channel.flow-ok`. See `directory_output`."""
+        """Whether the output includes a reply that implies a write. See `directory_output`."""
+        self.can_withhold_output = False
         self.job_requests = JobRequests(self)
 
     # -- Protocol hooks
@@ -537,11 +538,20 @@ class ServerChannel:
             raise ChannelInvalid("second 'channel.open' seen")
         elif kind in HANDLERS or kind in METHODS:
             self.connection.drain()  # earlier deliveries must precede the reply
-            answer = HANDLERS[kind](self, method) if kind in HANDLERS else call(self.model, method)
+            answer = HANDLERS[kind](self, method) if kind in HANDLERS else self._call(method)
             if answer is not None:
                 self.connection.send(self.number, answer)
         else:
             raise CommandInvalid("unimplemented method")
+
+    def _call(self, method: MethodRecord) -> MethodRecord | None:
+        try:
+            return call(self.model, method)
+        except NotWritten as error:
+            if not self.connection.can_withhold_output:
+                raise
+            self.connection.awaits_receipt = True
+            return error.reply
 
     def check_body_size(self, exchange: str, key: str, properties: Properties, size: int) -> None:
         """Raise `PreconditionFailed` if a body that the server has not stored is too large."""

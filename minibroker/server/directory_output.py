@@ -2,7 +2,7 @@
 
 The client receives nothing until the changes that precede it have been written to the operating
 system. It follows each publish and ack with `channel.flow`, and takes the reply as a receipt, so
-that reply is withheld while the write fails.
+that reply is withheld while the write fails. So is the reply to a declaration.
 
 MiniBroker's own client is also notified of a full disk before it publishes. It then waits without
 sending its message, and the server can keep reading the acks that free the disk.
@@ -26,6 +26,7 @@ class DirectoryOutput:
 
     def __init__(self, connection: MethodConnection) -> None:
         self._connection = connection
+        connection.can_withhold_output = True
         self._notifies_early = isinstance(connection, NativeConnection)
         self.withheld: list[Piece] = []
         """Output that waits for a failed write. The owner must call `take` again periodically."""

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
 from math import inf
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from minibroker.common.publish_roles import hand_out
@@ -242,7 +243,8 @@ class Channel:
                 raw = await self._ready()
             try:
                 reply = send(raw)
-                if self._shell.is_synchronous:
+                # An in-process broker makes a call wait only after a failed write.
+                if self._shell.is_synchronous and type(reply) is not CoroutineType:
                     return cast("T", reply)
                 if undo is None:
                     return await cast("Awaitable[T]", reply)

@@ -64,7 +64,17 @@ class MemoryChannel:
         """Execute an AMQP method on the model and return its reply; see `TransportChannel.call`."""
         if isinstance(method, ConfirmSelect):
             self.connection.confirming = True
-        return self.call_model(name_of(method), methods.call, self.inner, method)
+        try:
+            return methods.call(self.inner, method)
+        except methods.NotWritten as error:
+            reply = error.reply
+        except MiniBrokerError as error:
+            raise self.connection.handle_error(error, name_of(method), self.inner) from error
+        return self._once_written(reply)
+
+    def _once_written(self, reply: MethodRecord | None) -> Any:
+        """Return a reply after the failed write of its method has been repeated."""
+        return reply
 
     def call_model(
         self, method: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
@@ -296,7 +306,9 @@ class PersistentChannel(MemoryChannel):
         self.waits_for_storage = True
         """Whether a call waits for a failed write. The asyncio client does the waiting itself."""
         self.write_failed = False
-        """Whether the last publish or settlement has not been written yet."""
+        """Whether the last publish, settlement or declaration has not been written yet."""
+        self.delay_reply: Callable[[PersistentChannel, Any], Any] = lambda _, reply: reply
+        """Lets the asyncio client replace the reply to an unwritten declaration by a coroutine."""
 
     def storage_retries(self, settles: bool, timeout: float | None = None) -> Iterator[float]:
         """Retry a failed write until it succeeds, and yield the seconds to sleep in between.
@@ -321,6 +333,10 @@ class PersistentChannel(MemoryChannel):
         self.write_failed = True
         for delay in self.storage_retries(settles, timeout) if self.waits_for_storage else ():
             sleep(delay)
+
+    def _once_written(self, reply: MethodRecord | None) -> Any:
+        self._on_write_failure(False)
+        return self.delay_reply(self, reply)
 
     def publish(
         self,

@@ -119,6 +119,7 @@ class Journal(AbstractJournal):
         self.alarm = clock.model.message_counter
         """The memory alarm, if it counts the messages in memory."""
         self.next_store_id = next_store_id
+        self.declarations = self.written_declarations = 0
         self.items: list[Item] = []
         """New entries and other records, in order."""
         self.confirms: dict[Channel | Commit, int] = {}
@@ -196,6 +197,7 @@ class Journal(AbstractJournal):
     def append(self, journal_record: JournalRecord) -> None:
         """Add a record to the next batch."""
         self.items.append(journal_record)
+        self.declarations += 1
         if not self.work_announced:
             self.announce_work()
 

@@ -53,6 +53,11 @@ class _Written:
                 yield from asyncio.sleep(delay).__await__()
 
 
+async def _once_written(channel: PersistentChannel, reply: object) -> object:
+    await _Written(channel, False)
+    return reply
+
+
 def _is_persistent(channel: MemoryChannel) -> TypeGuard[PersistentChannel]:
     return channel.is_persistent  # importing the class would load the broker's model
 
@@ -127,7 +132,7 @@ class LocalShell(AsyncShell["MemoryChannel"]):
         """Open a channel."""
         channel = self._inner.channel(replace(listener, ended=self._wake))
         if _is_persistent(channel):
-            channel.waits_for_storage = False
+            channel.waits_for_storage, channel.delay_reply = False, _once_written
         return channel
 
     def on_channel_closed(self) -> None:
