@@ -34,6 +34,9 @@ def yield_and_acquire(lock: Acquirable) -> None:
     A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
     that does hold the GIL. With several busy threads, every message would then cost a thread
     switch.
+
+    A caller tries `lock.acquire(False)` first, and must do so *inside* the `try` whose `finally`
+    releases the lock. Then no exception can leak the lock, as with a `with` statement.
     """
     for _ in range(YIELD_ATTEMPTS):
         time.sleep(0)

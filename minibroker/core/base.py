@@ -15,8 +15,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from ..clock import Clock, Driver, ManualClock, SystemClock
+from ..common.condition import Condition
 from ..common.failures import FailureLog, logger
 from ..common.forks import reset_lock_after_fork
+from ..common.interrupts import delay_signals_under
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced
@@ -71,6 +73,7 @@ class BrokerBase:
         """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
+        delay_signals_under(self._lock)
         self._durability: commit.Durability | None = None
         self._ticker: Ticker | None = None
         self._clock_offset = 0
@@ -110,7 +113,7 @@ class BrokerBase:
             uptime=getattr(self.clock, "_uptime", lambda: None),
             work_batch_size=batch_size,
             memory_limit=memory_limit,
-            unblocked=threading.Condition(self._lock),
+            unblocked=Condition(self._lock),
             blocked_timeout=blocked_timeout,
             wait_for_lock=yield_and_acquire,
             on_error=failed,

@@ -88,13 +88,16 @@ class DeliveryReader:
         if queued or journal is None:
             return
         journal.committer.commit_pending_confirms()
-        if len(queued) == 1 and self._read_lock.acquire(False):
-            try:
+        acquired: list[bool] = []
+        try:
+            acquired += map(self._read_lock.acquire, (False,))  # see `_with_read_lock`
+            if acquired[0] and len(queued) == 1:
                 with connection.vhost.lock:
                     confirm = queued.popleft() if queued and type(queued[0]) is Confirmed else None
                 if isinstance(confirm, Confirmed):
                     self._handle_event(confirm)
-            finally:
+        finally:
+            if True in acquired:
                 self._read_lock.release()
 
     def wait_for(
@@ -135,11 +138,13 @@ class DeliveryReader:
         self._with_read_lock(self._handle_events)
 
     def _with_read_lock(self, read: Callable[[], Entry | Event | None]) -> Entry | Event | None:
-        acquired = self._read_lock.acquire(timeout=READ_LOCK_TIMEOUT)
+        acquired: list[bool] = []
         try:
+            # `with` has no timeout. Unlike a call, this stores the result before any interrupt.
+            acquired += map(self._read_lock.acquire, (True,), (READ_LOCK_TIMEOUT,))
             return read()
         finally:
-            if acquired:
+            if True in acquired:
                 self._read_lock.release()
 
     def _take_next(self) -> Entry | Event | None:

@@ -149,15 +149,18 @@ class MemoryChannel:
         try:
             if not inner._confirm_mode:
                 return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
-            if not inner.lock.acquire(False):
-                inner.vhost.broker.wait_for_lock(inner.lock)
-            try:  # see `on_confirm`
+            try:  # `on_confirm` needs the lock. Not `with`: see `yield_and_acquire`.
+                if not inner.lock.acquire(False):
+                    inner.vhost.broker.wait_for_lock(inner.lock)
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.publish_tracker.published(number)
                 if not mandatory:  # otherwise a return must be dispatched before the confirm
                     self._take_immediate_confirm(number)
             finally:
-                inner.lock.release()
+                try:  # noqa: SIM105 -- `suppress` is too slow here
+                    inner.lock.release()
+                except RuntimeError:  # interrupted while it waited for the lock
+                    pass
         except MiniBrokerError as error:
             raise self.connection.handle_error(error, "basic.publish", inner) from error
         return number

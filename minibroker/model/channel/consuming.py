@@ -176,9 +176,9 @@ def get(self: Channel, queue: str, no_ack: bool = False) -> GetOk | None:
             a single active consumer.
         NotImplementedByBroker: The queue is a stream.
     """
-    if not self.lock.acquire(False):
-        self.vhost.broker.wait_for_lock(self.lock)
-    try:
+    try:  # not `with`: see `yield_and_acquire`
+        if not self.lock.acquire(False):
+            self.vhost.broker.wait_for_lock(self.lock)
         source = self.source
         if source is None or source.name != queue or source.deleted:
             source = self._choose_source(queue)
@@ -188,7 +188,10 @@ def get(self: Channel, queue: str, no_ack: bool = False) -> GetOk | None:
         if not (has_overdue or (source.expiring and source.head_may_be_expired)):
             return self._take(source, no_ack)
     finally:
-        self.lock.release()
+        try:  # noqa: SIM105 -- `suppress` is too slow here
+            self.lock.release()
+        except RuntimeError:  # interrupted while it waited for the lock
+            pass
     # With a second message, the reply does not report the queue as empty too early.
     self.connection._await_overdue(source.name, enough=2)
     if source.expiring:

@@ -83,9 +83,9 @@ def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path; the fields of basi
         NotImplementedByBroker: `immediate` is set.
         TypeError: The body is not bytes.
     """
-    if not self.lock.acquire(False):
-        self.vhost.broker.wait_for_lock(self.lock)
-    try:
+    try:  # not `with`: see `yield_and_acquire`
+        if not self.lock.acquire(False):
+            self.vhost.broker.wait_for_lock(self.lock)
         if self.closed:
             self._ensure_open()
         if not properties.checked:
@@ -131,7 +131,10 @@ def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path; the fields of basi
             self._enqueue_or_return(message, queues, mandatory)
         return 0
     finally:
-        self.lock.release()
+        try:  # noqa: SIM105 -- `suppress` is too slow here
+            self.lock.release()
+        except RuntimeError:  # interrupted while it waited for the lock
+            pass
 
 
 def _publish_confirmed(

@@ -41,9 +41,9 @@ def ack(self: Channel, tag: int, multiple: bool = False) -> None:  # noqa: C901,
             self._settle(tag, True, "ack")
         self._wait_for_settlements()
         return
-    if not self.lock.acquire(False):
-        self.vhost.broker.wait_for_lock(self.lock)
-    try:
+    try:  # not `with`: see `yield_and_acquire`
+        if not self.lock.acquire(False):
+            self.vhost.broker.wait_for_lock(self.lock)
         if self._inspects_acks:
             shared = self.connection._prefetch
             if self._transaction is not None or (shared is not None and shared.starved):
@@ -74,7 +74,10 @@ def ack(self: Channel, tag: int, multiple: bool = False) -> None:  # noqa: C901,
         ):
             consumer.queue.dispatch(consumer)
     finally:
-        self.lock.release()
+        try:  # noqa: SIM105 -- `suppress` is too slow here
+            self.lock.release()
+        except RuntimeError:  # interrupted while it waited for the lock
+            pass
 
 
 def nack(self: Channel, tag: int, multiple: bool = False, requeue: bool = True) -> None:

@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from ...common.condition import Condition
 from ...common.failures import Outage, describe_error
 from ...common.real_time import monotonic
 from ...common.signals import raised_by_signal_handler
@@ -104,7 +105,7 @@ class LogWriter:
         self.policy = policy
         self.space = space
         self.now = now
-        self.changed = threading.Condition(lock)
+        self.changed = Condition(lock)
         """Notified when a commit appends its batch or ends, and when the log is aborted."""
         self.busy = False
         """Whether a thread is committing."""
@@ -182,9 +183,9 @@ class LogWriter:
             return None
         if self._jobs.pending:  # Finish them in slices, which release the lock.
             run_in_slices(lock, self._jobs.step)
-        if not lock.acquire(False):
-            self.model.wait_for_lock(lock)
-        try:
+        try:  # not `with`: see `yield_and_acquire`
+            if not lock.acquire(False):
+                self.model.wait_for_lock(lock)
             if journal.current_batch or self._jobs.pending:
                 self._wait_until_appendable()
             if log.concurrent and not (log.broken or self.error):
@@ -204,7 +205,10 @@ class LogWriter:
                     if log.end < self.space.commit_at or self._still_has_space():
                         return None
         finally:
-            lock.release()
+            try:  # noqa: SIM105 -- `suppress` is too slow here
+                lock.release()
+            except RuntimeError:  # interrupted while it waited for the lock
+                pass
         return self._commit_instead() if may_commit else "the changes need a commit"
 
     def _on_direct_write_failed(self, error: Exception) -> None:

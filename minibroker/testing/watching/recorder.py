@@ -11,6 +11,7 @@ from itertools import filterfalse
 from typing import TypeVar, cast
 
 from ...broker.broker import Broker
+from ...common.condition import Condition
 from ...history import MessageHistory, Step, Trail
 from ...history.buffer import Event
 from ...history.builder import TrailBuilder
@@ -51,7 +52,7 @@ class Recorder(MessageHistory):
         self.now = now
         self.sent_to_clients = 0
         """A counter that increases with every delivery or event sent to a client."""
-        self.activity = threading.Condition(lock)
+        self.activity = Condition(lock)
         """A condition on the broker's lock that is notified of every recorded event."""
         self.is_paused = False
         self.is_hidden: Callable[[MessageView], bool] | None = None

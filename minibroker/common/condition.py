@@ -1,0 +1,40 @@
+"""A condition variable for the broker lock, whose wait can be interrupted safely."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from operator import call
+
+from .interrupts import uninterruptible
+
+
+class Condition(threading.Condition):
+    """A condition whose `wait` always takes the lock back, and runs delayed signal handlers.
+
+    `threading.Condition` releases the lock before it enters its `try`.
+    """
+
+    _waiters: deque[threading.Lock]
+    _release_save: Callable[[], object]
+    _acquire_restore: Callable[[object], None]
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Release the lock until notified or until `timeout` expires. Return whether notified."""
+        waiter = threading.Lock()
+        waiter.acquire()
+        saved: list[object] = []
+        try:
+            self._release_for(waiter, saved)
+            return waiter.acquire(True, -1 if timeout is None else max(timeout, 0))
+        finally:
+            if saved:
+                self._acquire_restore(saved[0])
+            if waiter in self._waiters:
+                self._waiters.remove(waiter)
+
+    @uninterruptible
+    def _release_for(self, waiter: threading.Lock, saved: list[object]) -> None:
+        self._waiters.append(waiter)
+        saved += map(call, [self._release_save])  # stored before any exception can arrive

@@ -1,0 +1,242 @@
+"""Delays signal handlers while the main thread is in the middle of a change to an embedded broker.
+
+An embedded broker runs in its caller's thread. A handler that raised there, as Ctrl-C does, would
+leave the change half done. Each Python handler is therefore wrapped. If its signal arrives while
+the main thread holds a broker lock or runs an `uninterruptible` function, the wrapper sets a
+profile function, which calls the handler as soon as that is over. No code runs without a signal.
+
+This is the only module that uses `_signal`. The public `signal` module looks up its two functions
+there on each call, so replacing them wraps all later handlers, and hides the wrappers from asyncio,
+Trio and others that compare the current handler with their own. See "Interrupts" in
+`docs/design/model.md`.
+"""
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]  # typeshed has no stubs for it
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from opcode import opname
+from operator import attrgetter
+from types import FrameType
+from typing import Any, TypeAlias, TypeVar
+
+from .real_time import monotonic
+
+F = TypeVar("F", bound=Callable[..., Any])
+Handler: TypeAlias = Callable[[int, FrameType | None], object]
+MAX_DELAY = 5.0
+"""Seconds after which a handler runs anyway, so that a call that hangs can be interrupted."""
+SIGACTION_SIZE = 512
+"""A number of bytes that is larger than `struct sigaction` on every system."""
+
+_set_handler, _get_handler = _signal.signal, _signal.getsignal
+_is_installed = False
+_locks: set[weakref.ref[Any]] = set()
+_marks: dict[int, bool | Callable[[Any], bool]] = {}
+"""Whether a function delays handlers, or a test of its `self`, by the ID of its code object."""
+_delayed: dict[int, Handler] = {}
+"""The handlers that have yet to be called, by signal. Only the main thread uses this."""
+
+
+# -- Marking code. A mark costs nothing per call. Of several marked calls, the innermost decides.
+
+
+def uninterruptible(function: F) -> F:
+    """Mark a function whose steps belong together. A handler's exception follows its return."""
+    _marks[id(function.__code__)] = True
+    return function
+
+
+def uninterruptible_if_embedded(method: F) -> F:
+    """Mark a client's method like `uninterruptible`, but only if `self._is_embedded` is true."""
+    _marks[id(method.__code__)] = attrgetter("_is_embedded")
+    return method
+
+
+def interruptible(function: F) -> F:
+    """Mark a function that waits, or calls the application, within an `uninterruptible` one."""
+    _marks[id(function.__code__)] = False
+    return function
+
+
+def _is_uninterruptible(frame: FrameType | None) -> bool:
+    while frame is not None:
+        mark = _marks.get(id(frame.f_code))
+        if isinstance(mark, bool):
+            return mark
+        if mark is not None and mark(frame.f_locals["self"]):
+            return True
+        frame = frame.f_back
+    return False
+
+
+def delay_signals_under(lock: threading.RLock) -> None:
+    """Delay signal handlers while the main thread holds `lock`. Any thread may call this.
+
+    The first call wraps the handlers. Until then, marks have no effect.
+    """
+    _locks.add(weakref.ref(lock, _locks.discard))
+    if hasattr(lock.acquire, "__code__"):  # gevent and eventlet use the lock written in Python
+        for name in ("acquire", "release", "_acquire_restore"):
+            _marks[id(getattr(lock, name).__code__)] = lambda each: weakref.ref(each) in _locks
+    try:
+        _install()
+    except ValueError:  # only the main thread may set a handler
+        _install_in_main_thread()
+
+
+# -- Delaying
+
+
+@dataclass(slots=True)
+class _Wrapper:
+    """The handler that Python calls in place of the program's."""
+
+    handler: Handler
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        _delayed[number] = self.handler
+        profiler = sys.getprofile()
+        if profiler is None or isinstance(profiler, _Delay):  # else the program is being profiled
+            delay = profiler or _Delay()
+            if delay.continues_in(frame):
+                sys.setprofile(delay)
+                return
+            if profiler is not None:
+                sys.setprofile(None)
+        _run_delayed(frame)
+
+
+class _Delay:
+    """A profile function that runs the delayed handlers at the first opportunity."""
+
+    def __init__(self) -> None:
+        self._start = self._unlocked_at = monotonic()
+        self._lock: Any = None
+        """The broker lock that the main thread was last seen to hold."""
+
+    def __call__(self, frame: FrameType, event: str, _: object) -> None:
+        if event == "return" and not _may_be_yielding(frame):
+            current = frame.f_back
+        elif event in {"call", "c_return"}:  # as in Python itself, never just before a C call
+            current = frame
+        else:
+            return
+        if not self.continues_in(current):
+            sys.setprofile(None)
+            sys.call_tracing(_run_delayed, (current,))  # a handler may call the broker in turn
+
+    def continues_in(self, frame: FrameType | None) -> bool:
+        """Return whether handlers must wait while the main thread runs `frame`."""
+        now = monotonic()
+        if self._lock is None or not self._lock._is_owned():
+            self._lock = _held_lock()
+        if self._lock is not None:  # a long operation ends between two of its time slices
+            return now < self._unlocked_at + MAX_DELAY
+        self._unlocked_at = now
+        return now < self._start + MAX_DELAY and _is_uninterruptible(frame)
+
+
+def _held_lock() -> object:
+    locks = [each() for each in _locks.copy()]
+    return next((each for each in locks if each is not None and each._is_owned()), None)
+
+
+def _may_be_yielding(frame: FrameType) -> bool:
+    """Return whether a "return" event may be a `yield` or `await`, where nothing may be raised."""
+    code = frame.f_code
+    can_yield = code.co_flags & (CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR)
+    return bool(can_yield) and not opname[code.co_code[frame.f_lasti]].startswith("RETURN_")
+
+
+@interruptible
+def _run_delayed(frame: FrameType | None) -> None:
+    try:
+        number, handler = _delayed.popitem()
+    except KeyError:
+        return
+    try:
+        handler(number, frame)
+    finally:
+        if _delayed:
+            _run_delayed(frame)
+
+
+# -- Wrapping
+
+
+def _install() -> None:
+    global _is_installed  # noqa: PLW0603 -- the process has one set of handlers
+    if _is_installed:
+        return
+    _signal.signal, _signal.getsignal = _wrap_and_set, _get_unwrapped
+    for number in _signal.valid_signals():
+        if callable(handler := _get_handler(number)):
+            with _c_handler_preserved(number):
+                _wrap_and_set(number, handler)
+    _is_installed = True
+
+
+def _wrap_and_set(number: int, handler: Any) -> object:
+    wrapped = _Wrapper(_unwrap(handler)) if callable(handler) else handler
+    return _unwrap(_set_handler(number, wrapped))
+
+
+def _get_unwrapped(number: int) -> object:
+    return _unwrap(_get_handler(number))
+
+
+def _unwrap(handler: Any) -> Any:
+    return handler.handler if isinstance(handler, _Wrapper) else handler
+
+
+@contextmanager
+def _c_handler_preserved(number: int) -> Iterator[None]:
+    """Restore what setting a handler resets, such as `faulthandler.register` and `siginterrupt`."""
+    if os.name != "posix" or (ctypes := _import_ctypes()) is None:
+        yield
+        return
+    sigaction, action = ctypes.CDLL(None).sigaction, ctypes.create_string_buffer(SIGACTION_SIZE)
+    sigaction(number, None, action)
+    yield
+    sigaction(number, action, None)
+
+
+class _PendingInstall:
+    """The argument of a pending call to `PyObject_IsTrue`, whose result of 0 means success."""
+
+    def __bool__(self) -> bool:
+        _install()
+        return False
+
+
+_pending_install = _PendingInstall()
+
+
+def _install_in_main_thread() -> None:
+    """Make the main thread call `_install` as soon as it runs Python code again."""
+    if not hasattr(ctypes := _import_ctypes(), "pythonapi"):
+        return
+    api = ctypes.PyDLL(None, handle=ctypes.pythonapi._handle)  # its `restype` values are ours
+    api.PyInterpreterState_Get.restype = api.PyInterpreterState_Main.restype = ctypes.c_void_p
+    if api.PyInterpreterState_Get() == api.PyInterpreterState_Main():  # others get no signals
+        api.Py_AddPendingCall(api.PyObject_IsTrue, ctypes.py_object(_pending_install))
+
+
+def _import_ctypes() -> Any:
+    with suppress(ImportError):  # Python can be built without it
+        import ctypes  # noqa: PLC0415 -- a program that only talks to a server does not need it
+
+        return ctypes
+    return None
+
+
+if hasattr(os, "register_at_fork"):  # not on platforms without fork
+    os.register_at_fork(after_in_child=_delayed.clear)
