@@ -79,7 +79,9 @@ def _children_of(part: Any) -> list[Any]:
     if (origin := get_origin(part)) is not None:
         return [origin, *get_args(part)]
     if not isinstance(part, type):  # a `type` statement or a `NewType`
-        return [getattr(part, name, None) for name in ("__value__", "__supertype__")]
+        with suppress(NameError):  # the library reports it
+            return [getattr(part, name, None) for name in ("__value__", "__supertype__")]
+        return []
     if _library_of(part) == "pydantic" or not _has_fields(part):
         return []
     children = [each.default for each in fields(part)] if is_dataclass(part) else []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import random
 import threading
 from collections import OrderedDict, UserDict
@@ -10,6 +9,8 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from functools import wraps
 from itertools import count
 from typing import Any
+
+from minibroker.common.signatures import signature_of
 
 from ..blocking.retry import retry_over_time
 from .encoding import safe_repr
@@ -252,7 +253,7 @@ def reprcall(
 
 def accepts_argument(func: Callable[..., Any], argument_name: str) -> bool:
     """Return whether a function has a parameter of that name that can be passed by keyword."""
-    parameter = inspect.signature(func).parameters.get(argument_name)
+    parameter = signature_of(func).parameters.get(argument_name)
     return parameter is not None and parameter.kind in {
         parameter.POSITIONAL_OR_KEYWORD,
         parameter.KEYWORD_ONLY,
