@@ -1,8 +1,8 @@
-"""Closes Django's broken database connections, so that handlers recover from a database restart.
+"""Manages the Django database connections of handlers.
 
-All of the handlers' connections are closed when the worker stops. Unlike Django's requests, jobs
-ignore `CONN_MAX_AGE`: a connection may have session state, such as an initializer's `SET ROLE`, on
-which later jobs rely.
+A connection from Django's pool is returned after each job. Any other stays open until it breaks or
+the worker stops. Unlike Django's requests, jobs ignore `CONN_MAX_AGE`: a connection may have
+session state, such as an initializer's `SET ROLE`, on which later jobs rely.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ CHECK_INTERVAL = 1.0
 """Seconds between a thread's checks of connections without errors. Each costs a round trip."""
 
 _check_is_queued = threading.Lock()
+_coroutines: list[None] = []
+"""One item for each running coroutine handler. Unlike a counter, a list needs no lock."""
 _thread = threading.local()
 
 
@@ -41,14 +43,15 @@ def is_in_use() -> bool:
     return _configured_db() is not None
 
 
+def return_pooled() -> None:
+    """Return this thread's connections to Django's pools."""
+    if "django.db" in sys.modules:
+        _close(lambda settings: settings["OPTIONS"].get("pool"))
+
+
 def close_all() -> None:
     """Close this thread's database connections."""
-    try:
-        for connection in _connections():
-            if not (connection.allow_thread_sharing or connection.in_atomic_block):  # a test's own
-                connection.close()
-    except Exception as error:  # noqa: BLE001 -- the worker must still stop
-        logger.warning("cannot close a Django database connection: %s", str(error))
+    _close(lambda _: True)
 
 
 async def close_async_orm() -> None:
@@ -57,11 +60,18 @@ async def close_async_orm() -> None:
         await asyncio.wrap_future(_async_orm_thread().submit(close_all))
 
 
-def check_async_orm() -> None:
-    """Close the broken connections of Django's async ORM, before the next coroutine's queries.
+def before_coroutine() -> None:
+    """Keep the connections of Django's async ORM until the matching `after_coroutine`."""
+    _coroutines.append(None)
 
-    All coroutines share one thread and its connections, so only an error causes a check.
+
+def after_coroutine() -> None:
+    """Close the async ORM's broken connections, and return its pooled ones if it is idle.
+
+    All coroutines share one thread and its connections. So only an error causes a check, and a
+    connection is not returned while another coroutine may have a cursor on it.
     """
+    _coroutines.pop()
     if "django.db" in sys.modules and _configured_db() and _check_is_queued.acquire(blocking=False):
         with suppress(RuntimeError):  # the interpreter is exiting
             _async_orm_thread().submit(_run_check)
@@ -75,6 +85,8 @@ def _async_orm_thread() -> Executor:
 def _run_check() -> None:
     _check_is_queued.release()
     _close_broken(only_after_errors=True)
+    if not _coroutines:
+        return_pooled()
 
 
 def _configured_db() -> Any:
@@ -88,6 +100,20 @@ def _connections() -> list[Any]:
         return []
     options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
     return list(db.connections.all(**options))
+
+
+def _close(is_selected: Callable[[dict[str, Any]], object]) -> None:
+    """Close this thread's connections to the databases whose settings pass a test."""
+    try:
+        db = _configured_db()
+        if db is None or not any(map(is_selected, db.connections.databases.values())):
+            return  # listing the thread's connections takes several times as long
+        for connection in _connections():
+            is_in_test = connection.allow_thread_sharing or connection.in_atomic_block
+            if is_selected(connection.settings_dict) and not is_in_test:
+                connection.close()
+    except Exception as error:  # noqa: BLE001 -- it must not affect a job or a stop
+        logger.warning("cannot close a Django database connection: %s", str(error))
 
 
 def _close_broken(only_after_errors: bool) -> None:

@@ -74,10 +74,11 @@ class LocalExecutor(Executor):
 
     async def _attempt(self, handler: Handler, message: IncomingMessage) -> Result:
         if handler.is_async:
-            try:  # `awaited`, inlined
+            django_connections.before_coroutine()  # `awaited`, inlined
+            try:
                 result: Result = Success(await handler.function(argument_for(handler, message)))
             finally:
-                django_connections.check_async_orm()
+                django_connections.after_coroutine()
         elif handler.timeout is None:
             result = await self._threads.submit(handler, message)
         else:

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from ...exceptions import DoNotRetry, TimeLimitExceeded
 from ..failures import Failure
 from ..handlers import NO_GENERATORS, Handler
-from .django_connections import check_async_orm
+from .django_connections import after_coroutine, before_coroutine
 
 
 @dataclass(slots=True)
@@ -26,12 +26,13 @@ Result: TypeAlias = Success | Failure
 async def awaited(value: Any) -> Any:
     """Await a function's result if possible: a decorator can hide a coroutine function."""
     if isawaitable(value):
+        before_coroutine()
         try:
             value = await value
             while isinstance(value, CoroutineType):
                 value = await value
         finally:
-            check_async_orm()
+            after_coroutine()
     return reject_generator(value)
 
 

@@ -18,7 +18,7 @@ from minibroker.common.green import new_queue
 
 from ...aio.async_message import IncomingMessage
 from ..handlers import Handler
-from .django_connections import call_handler, close_all
+from .django_connections import call_handler, close_all, return_pooled
 from .executor import argument_for
 from .results import Result, Success
 
@@ -74,12 +74,14 @@ class HandlerThreads:
     def _run(
         self, future: asyncio.Future[Result], handler: Handler, message: IncomingMessage
     ) -> None:
+        result: Result
         try:  # a validator may block or use Django, so the body is decoded here too
             result = Success(call_handler(_decode_and_call, handler, message))
-            self._results.append((future, result))
         except BaseException as error:  # noqa: BLE001 -- includes `sys.exit`
-            self._results.append((future, handler.errors.describe(error)))
-        del future  # the error's traceback refers to this frame
+            result = handler.errors.describe(error)
+        return_pooled()
+        self._results.append((future, result))
+        del future, result  # the error's traceback refers to this frame
         if not self._wakeup_scheduled:  # waking the loop is a system call, so results share one
             self._wakeup_scheduled = True
             with suppress(RuntimeError):  # the loop was closed after the stop timeout
@@ -132,6 +134,7 @@ def _resolve(future: Future[Any], function: Callable[[], Any]) -> None:
         except BaseException as error:  # noqa: BLE001 -- raised by the future
             future.set_exception(error)
             del future  # the error's traceback refers to this frame
+        return_pooled()
 
 
 def _start_thread(
