@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 import traceback
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from typing import TypeAlias, TypeVar
+
+from minibroker.common.signals import raised_by_signal_handler
 
 from ..exceptions import DoNotRetry, SendManyError, SerializationError
 
@@ -44,15 +47,20 @@ class ErrorRules:
             if vars(each).get("_has_private_cause"):
                 each.__cause__ = each.__context__ = None
         kind, text = type(error), ""
-        with suppress(Exception):  # the application's `__str__` has a bug
+        with suppress(BaseException):  # the application's `__str__` has a bug
             text = _encodable(str(error)[:MAX_TEXT_LENGTH])
         names = [each.__name__ for each in kind.__mro__[:-1] if isinstance(error, self.expected)]
         lags = [lag for each in error_chain(error) if (lag := _stop_lag_of(each)) is not None]
         cause = error.__cause__ if isinstance(error, SendManyError) else error
+        try:
+            trace, original = traceback.format_exception(error), error
+        except Exception:  # noqa: BLE001 -- a `__getattr__` has a bug, on which loggers fail too
+            trace = [*traceback.format_tb(error.__traceback__), f"{kind.__name__}: {text}\n"]
+            original = None
         return Failure(
-            kind.__module__, kind.__name__, text, "".join(traceback.format_exception(error)),
-            isinstance(cause, DoNotRetry | SerializationError), names, max(lags, default=None),
-            error,
+            kind.__module__, kind.__name__, text, "".join(trace),
+            isinstance(cause, DoNotRetry | SerializationError), names,
+            max(lags, default=None), original,
         )  # fmt: skip
 
 
@@ -86,11 +94,11 @@ class Failure:
 
     @property
     def for_logging(self) -> BaseException:
-        """The exception for logs and spans. For a child, it only imitates the class and text."""
+        """The exception for logs and spans. It may only imitate the class and text."""
         if self.original is not None:
             return self.original
         error: Exception = type(self.name, (Exception,), {"__module__": self.module})(self.text)
-        error.add_note(f"\nIn the child process:\n{self.full_trace.rstrip()}")
+        error.add_note(f"\nOriginal traceback:\n{self.full_trace.rstrip()}")
         return error
 
     def free_locals(self) -> None:
@@ -103,6 +111,13 @@ class Failure:
                 if not frame.f_code.co_flags & SUSPENDABLE:
                     with suppress(RuntimeError):  # it is still executing
                         frame.clear()
+
+
+def is_interrupt(error: BaseException) -> bool:
+    """Return whether an exception is a signal's request to end the program, and not a failure."""
+    if isinstance(error, KeyboardInterrupt):  # Python's own handler leaves no frame
+        return threading.current_thread() is threading.main_thread()
+    return isinstance(error, SystemExit) and raised_by_signal_handler(error)
 
 
 def with_private_cause(error: E) -> E:

@@ -9,6 +9,7 @@ from typing import Any
 
 from ...aio.async_message import IncomingMessage
 from ..bodies import decode
+from ..failures import is_interrupt
 from ..handlers import Handler
 from .results import Result
 
@@ -27,11 +28,15 @@ class Executor(ABC):
         """Prepare to run handlers."""
 
     async def run(self, handler: Handler, message: IncomingMessage) -> Result:
-        """Decode a message and run its handler. Only an interruption of the worker is raised."""
+        """Decode a message and run its handler.
+
+        This raises only an interruption of the worker, and `GeneratorExit`, whose cause only the
+        task's outermost coroutine can determine.
+        """
         try:
             return await self._call(handler, message)
         except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
-            if _interrupts_the_worker(error):
+            if isinstance(error, GeneratorExit) or _is_cancellation(error) or is_interrupt(error):
                 raise
             return handler.errors.describe(error)
 
@@ -53,9 +58,7 @@ def argument_for(handler: Handler, message: IncomingMessage) -> Any:
     return message
 
 
-def _interrupts_the_worker(error: BaseException) -> bool:
+def _is_cancellation(error: BaseException) -> bool:
     # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
-    if isinstance(error, asyncio.CancelledError):
-        task = asyncio.current_task()
-        return task is not None and task.cancelling() > 0
-    return isinstance(error, KeyboardInterrupt | GeneratorExit)
+    task = asyncio.current_task() if isinstance(error, asyncio.CancelledError) else None
+    return task is not None and task.cancelling() > 0

@@ -10,7 +10,7 @@ from weakref import WeakSet
 from ...aio.async_message import IncomingMessage
 from ...aio.undo import result_of
 from ..common import GRACE, logger
-from ..failures import Failure
+from ..failures import Failure, is_interrupt
 from ..handlers import Handler
 from . import django_connections
 from .executor import Executor, argument_for
@@ -57,6 +57,9 @@ class LocalExecutor(Executor):
                 self._abandon(task)
         if not done:
             raise time_limit_error(handler)
+        if task.exception() and (job := asyncio.current_task()):
+            job.cancel()  # the event loop has already raised this interrupt, and was resumed
+            raise asyncio.CancelledError
         return task.result()
 
     async def close(self) -> None:
@@ -99,7 +102,9 @@ class LocalExecutor(Executor):
             if handler.is_async and self._loop.time() > deadline:
                 raise time_limit_error(handler)  # the handler has blocked the loop and its timers
             return result
-        except BaseException as error:  # noqa: BLE001 -- a task's `SystemExit` would end the loop
+        except BaseException as error:  # a task's `SystemExit` would end the loop
+            if is_interrupt(error):
+                raise
             return handler.errors.describe(error)
 
     def _abandon(self, call: asyncio.Future[Result]) -> None:
