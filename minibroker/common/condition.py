@@ -17,11 +17,14 @@ class Condition(threading.Condition):
     """
 
     _waiters: deque[threading.Lock]
+    _is_owned: Callable[[], bool]
     _release_save: Callable[[], object]
     _acquire_restore: Callable[[object], None]
 
     def wait(self, timeout: float | None = None) -> bool:
         """Release the lock until notified or until `timeout` expires. Return whether notified."""
+        if not self._is_owned():
+            raise RuntimeError("cannot wait on un-acquired lock")
         waiter = threading.Lock()
         waiter.acquire()
         saved: list[object] = []

@@ -21,6 +21,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opname
 from operator import attrgetter
@@ -32,7 +33,10 @@ from .real_time import monotonic
 F = TypeVar("F", bound=Callable[..., Any])
 Handler: TypeAlias = Callable[[int, FrameType | None], object]
 MAX_DELAY = 5.0
-"""Seconds after which a handler runs anyway, so that a call that hangs can be interrupted."""
+"""Seconds after which a handler runs anyway, so that a call that hangs can be interrupted.
+
+A call that is blocked in a C function runs no profile function, so it takes a further signal.
+"""
 SIGACTION_SIZE = 512
 """A number of bytes that is larger than `struct sigaction` on every system."""
 
@@ -123,15 +127,19 @@ class _Delay:
         """The broker lock that the main thread was last seen to hold."""
 
     def __call__(self, frame: FrameType, event: str, _: object) -> None:
-        if event == "return" and not _may_be_yielding(frame):
-            current = frame.f_back
-        elif event in {"call", "c_return"}:  # as in Python itself, never just before a C call
-            current = frame
-        else:
+        if not _can_raise_at(frame, event):
             return
-        if not self.continues_in(current):
-            sys.setprofile(None)
+        current = frame.f_back if event == "return" else frame
+        if self.continues_in(current) or _is_in_finalizer(frame):
+            return
+        sys.setprofile(None)
+        tracer = sys.gettrace()
+        try:
             sys.call_tracing(_run_delayed, (current,))  # a handler may call the broker in turn
+        except BaseException:
+            if sys.version_info >= (3, 12) and callable(tracer) and _is_returning(frame):
+                tracer(frame, "call", None)  # a second "return" follows, which would upset coverage
+            raise
 
     def continues_in(self, frame: FrameType | None) -> bool:
         """Return whether handlers must wait while the main thread runs `frame`."""
@@ -149,21 +157,33 @@ def _held_lock() -> object:
     return next((each for each in locks if each is not None and each._is_owned()), None)
 
 
-def _may_be_yielding(frame: FrameType) -> bool:
-    """Return whether a "return" event may be a `yield` or `await`, where nothing may be raised."""
-    code = frame.f_code
-    can_yield = code.co_flags & (CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR)
-    return bool(can_yield) and not opname[code.co_code[frame.f_lasti]].startswith("RETURN_")
+def _can_raise_at(frame: FrameType, event: str) -> bool:
+    """Return false just before a C call and at a `yield` or `await`, as for Python's own checks."""
+    if event not in {"call", "return"}:
+        return event == "c_return"
+    can_yield = frame.f_code.co_flags & (CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR)
+    return not can_yield or _is_returning(frame)
+
+
+def _is_returning(frame: FrameType) -> bool:
+    return opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN_")
+
+
+def _is_in_finalizer(frame: FrameType | None) -> bool:
+    """Return whether Python would ignore an exception from `frame`."""
+    while frame is not None:
+        if frame.f_code.co_name == "__del__" or frame.f_code is weakref.finalize.__call__.__code__:
+            return True
+        frame = frame.f_back
+    return isinstance(sys.exception(), GeneratorExit)
 
 
 @interruptible
 def _run_delayed(frame: FrameType | None) -> None:
+    number = next(iter(_delayed.copy()), 0)
     try:
-        number, handler = _delayed.popitem()
-    except KeyError:
-        return
-    try:
-        handler(number, frame)
+        if (handler := _delayed.pop(number, None)) is not None:  # else a later signal has run it
+            handler(number, frame)
     finally:
         if _delayed:
             _run_delayed(frame)
@@ -220,6 +240,7 @@ class _PendingInstall:
 _pending_install = _PendingInstall()
 
 
+@cache  # Python has room for only 32 pending calls
 def _install_in_main_thread() -> None:
     """Make the main thread call `_install` as soon as it runs Python code again."""
     if not hasattr(ctypes := _import_ctypes(), "pythonapi"):
