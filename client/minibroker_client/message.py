@@ -383,8 +383,8 @@ class ReceivedMessage(Message):
     content_type: Any = Lazy[Any]("_fill_content_type")
     _left: int | None = None
     """The number of ready messages left in the queue. Set only on messages fetched with `get`."""
-    _has_span = False
-    """Whether tracing has recorded the message's `receive` span."""
+    _traced_queue: str | None = None
+    """The queue of the message's `receive` span, or "" if unknown. `None` until it has one."""
 
     def __init__(
         self,

@@ -10,6 +10,13 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
+from ..settings.parameters import Parameters
+
+CurrentUrl: TypeAlias = Callable[[], Parameters | None]
+"""A function that returns a client's URL, which a failover can change during an operation.
+
+`None` stands for a MiniBroker without an address, such as a data directory.
+"""
 Receiver: TypeAlias = Callable[[Any], None]
 """The function that a transport calls with each delivery."""
 
@@ -18,7 +25,11 @@ class Tracer(Protocol):
     """The receiver of the hooks."""
 
     def publishing(
-        self, queue: str, properties: Sequence[Mapping[str, Any]], headers: Mapping[str, Any] | None
+        self,
+        url: CurrentUrl,
+        queue: str,
+        properties: Sequence[Mapping[str, Any]],
+        headers: Mapping[str, Any] | None,
     ) -> AbstractContextManager[dict[str, Any]]:
         """Trace the publish of jobs, given each one's properties. Every send path must use this.
 
@@ -30,8 +41,8 @@ class Tracer(Protocol):
         """Trace a job, from the start of its handler to its ack."""
         ...
 
-    def on_failure(self, name: str, error: BaseException) -> None:
-        """Record that the current job has failed, and is being retried or dead-lettered."""
+    def on_failure(self, error: BaseException) -> None:
+        """Record that the current job has failed."""
 
     def on_received(self, message: Any) -> None:
         """Record that the application has read a prefetched message."""

@@ -140,6 +140,10 @@ class Sessions:
         current = self._current
         return current.blocked if current and current.connection.connected else None
 
+    def current_url(self) -> Parameters:
+        """Return the URL of the latest session, or the first URL if there is none."""
+        return self.first_url if self._current is None else self._current.pool.urls[0]
+
     @property
     def is_locked_by_caller(self) -> bool:
         """Whether the session cannot close before the calling thread has returned.

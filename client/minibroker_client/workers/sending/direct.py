@@ -94,7 +94,7 @@ class DirectSender(ABC, Generic[ConnectionT]):
         self, tracer: Tracer, queue: str, message: JobMessage, timeout: float
     ) -> bool:
         properties = message.properties
-        with tracer.publishing(queue, [properties], properties["headers"]) as headers:
+        with tracer.publishing(lambda: None, queue, [properties], properties["headers"]) as headers:
             traced = replace(message, properties=properties | {"headers": headers})
             return self._publish(queue, traced, timeout)
 
