@@ -61,7 +61,7 @@ def fork():
     if not (child := os.fork()):
         os._exit(ROLE == "worker" and (subject.running or subject.healthy))
     assert os.waitpid(child, 0)[1] == 0
-    assert ROLE == "client" or subject.healthy
+    assert ROLE == "client" or wait_for_input(lambda: subject.healthy)
     if ROLE == "worker":
         send_job("held")
         wait_for_input(received.get)
