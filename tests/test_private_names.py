@@ -37,6 +37,7 @@ from .support.platforms import skip_under_wine
 IN_MODULES = {
     "_pytest.junitxml": "xml_key",
     "_pytest.runner": "runtestprotocol",
+    "_signal": "getsignal signal valid_signals",
     "_socket": "socket MSG_PEEK",
     "amqp.channel": """Channel._basic_publish Channel._on_basic_cancel Channel._on_basic_cancel_ok
         Channel._on_basic_deliver Channel._on_close""",
@@ -105,6 +106,7 @@ IN_STANDARD_SOURCE = {
     "concurrent/futures/_base.py": libraries.CALLBACK_LOGS["concurrent.futures"],
     "multiprocessing/spawn.py": "._inheriting =",
     "subprocess.py": "self._handle =",
+    "threading.py": "self._owner = me",
 }
 """Log messages, and attributes that exist only on Windows or while a child process starts."""
 IN_LIBRARY_SOURCE = {

@@ -21,7 +21,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, reduce
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opname
 from operator import attrgetter
@@ -39,6 +39,8 @@ A call that is blocked in a C function runs no profile function, so it takes a f
 """
 SIGACTION_SIZE = 512
 """A number of bytes that is larger than `struct sigaction` on every system."""
+SIG_GET = 2
+"""The argument with which `signal` in Windows's C runtime only returns the current handler."""
 
 _set_handler, _get_handler = _signal.signal, _signal.getsignal
 _is_installed = False
@@ -115,7 +117,11 @@ class _Wrapper:
                 return
             if profiler is not None:
                 sys.setprofile(None)
-        _run_delayed(frame)
+        try:
+            _run_delayed(frame)
+        except BaseException as error:
+            _hide_own_frames(error)
+            raise
 
 
 class _Delay:
@@ -132,11 +138,11 @@ class _Delay:
         current = frame.f_back if event == "return" else frame
         if self.continues_in(current) or _is_in_finalizer(frame):
             return
-        sys.setprofile(None)
         tracer = sys.gettrace()
         try:
-            sys.call_tracing(_run_delayed, (current,))  # a handler may call the broker in turn
-        except BaseException:
+            _leave_profiling_and_run_delayed(current)
+        except BaseException as error:
+            _hide_own_frames(error)
             if sys.version_info >= (3, 12) and callable(tracer) and _is_returning(frame):
                 tracer(frame, "call", None)  # a second "return" follows, which would upset coverage
             raise
@@ -144,17 +150,35 @@ class _Delay:
     def continues_in(self, frame: FrameType | None) -> bool:
         """Return whether handlers must wait while the main thread runs `frame`."""
         now = monotonic()
-        if self._lock is None or not self._lock._is_owned():
+        if self._lock is None or not _is_held(self._lock):
             self._lock = _held_lock()
         if self._lock is not None:  # a long operation ends between two of its time slices
             return now < self._unlocked_at + MAX_DELAY
         self._unlocked_at = now
-        return now < self._start + MAX_DELAY and _is_uninterruptible(frame)
+        frames = frame, _suspended_main_greenlet()
+        return now < self._start + MAX_DELAY and any(map(_is_uninterruptible, frames))
 
 
 def _held_lock() -> object:
     locks = [each() for each in _locks.copy()]
-    return next((each for each in locks if each is not None and each._is_owned()), None)
+    return next((each for each in locks if each is not None and _is_held(each)), None)
+
+
+def _is_held(lock: Any) -> bool:
+    """Return whether this thread holds `lock`, under gevent or eventlet in any of its greenlets."""
+    return bool(lock._is_owned()) or getattr(lock, "_owner", None) is not None
+
+
+def _suspended_main_greenlet() -> FrameType | None:
+    """Return the frame into which gevent or eventlet would throw a `KeyboardInterrupt`, if any."""
+    try:
+        greenlet = sys.modules["greenlet"].getcurrent()
+    except (KeyError, AttributeError, RuntimeError):  # not imported yet, or already finalized
+        return None
+    while greenlet.parent is not None:
+        greenlet = greenlet.parent
+    frame: FrameType | None = greenlet.gr_frame
+    return frame
 
 
 def _can_raise_at(frame: FrameType, event: str) -> bool:
@@ -176,6 +200,21 @@ def _is_in_finalizer(frame: FrameType | None) -> bool:
             return True
         frame = frame.f_back
     return isinstance(sys.exception(), GeneratorExit)
+
+
+def _hide_own_frames(error: BaseException) -> None:
+    """Remove this module from the traceback. A bare `raise` does not add its frame again."""
+    entry = error.__traceback__
+    while entry is not None and entry.tb_frame.f_globals is globals():
+        entry = entry.tb_next
+    error.with_traceback(entry)
+
+
+def _leave_profiling_and_run_delayed(frame: FrameType | None) -> None:
+    """Run the handlers with tracing enabled, so that they can be debugged or delay others."""
+    # Python 3.11 resumes tracing only at `setprofile`. `reduce` calls that outside any Python
+    # frame, which would otherwise report a return without a call, and so upset coverage.
+    sys.call_tracing(reduce, (lambda *_: _run_delayed(frame), map(sys.setprofile, [None]), None))
 
 
 @interruptible
@@ -220,13 +259,19 @@ def _unwrap(handler: Any) -> Any:
 @contextmanager
 def _c_handler_preserved(number: int) -> Iterator[None]:
     """Restore what setting a handler resets, such as `faulthandler.register` and `siginterrupt`."""
-    if os.name != "posix" or (ctypes := _import_ctypes()) is None:
+    if (ctypes := _import_ctypes()) is None:
         yield
-        return
-    sigaction, action = ctypes.CDLL(None).sigaction, ctypes.create_string_buffer(SIGACTION_SIZE)
-    sigaction(number, None, action)
-    yield
-    sigaction(number, action, None)
+    elif os.name == "nt":
+        c_signal = ctypes.CDLL("ucrtbase").signal
+        c_signal.restype, c_signal.argtypes = ctypes.c_void_p, [ctypes.c_int, ctypes.c_void_p]
+        handler = c_signal(number, SIG_GET)
+        yield
+        c_signal(number, handler)
+    else:
+        sigaction, action = ctypes.CDLL(None).sigaction, ctypes.create_string_buffer(SIGACTION_SIZE)
+        sigaction(number, None, action)
+        yield
+        sigaction(number, action, None)
 
 
 class _PendingInstall:
@@ -245,10 +290,11 @@ def _install_in_main_thread() -> None:
     """Make the main thread call `_install` as soon as it runs Python code again."""
     if not hasattr(ctypes := _import_ctypes(), "pythonapi"):
         return
-    api = ctypes.PyDLL(None, handle=ctypes.pythonapi._handle)  # its `restype` values are ours
-    api.PyInterpreterState_Get.restype = api.PyInterpreterState_Main.restype = ctypes.c_void_p
-    if api.PyInterpreterState_Get() == api.PyInterpreterState_Main():  # others get no signals
-        api.Py_AddPendingCall(api.PyObject_IsTrue, ctypes.py_object(_pending_install))
+    api = ctypes.pythonapi  # an item, unlike an attribute, is not shared with other libraries
+    current, main = api["PyInterpreterState_Get"], api["PyInterpreterState_Main"]
+    current.restype = main.restype = ctypes.c_void_p
+    if current() == main():  # other interpreters receive no signals
+        api["Py_AddPendingCall"](api.PyObject_IsTrue, ctypes.py_object(_pending_install))
 
 
 def _import_ctypes() -> Any:

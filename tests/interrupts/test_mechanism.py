@@ -160,6 +160,15 @@ def test_error_survives_a_handler_that_does_not_raise(protected, change, steps):
     assert steps == ["changed", "handled"]
 
 
+@pytest.mark.parametrize("is_delayed", [False, True])
+def test_traceback_ends_in_the_handler_without_frames_of_the_mechanism(change, is_delayed):
+    signal.signal(SIGINT, lambda *_: next(iter([])))
+    with pytest.raises(StopIteration) as caught:
+        under_mark(None, change) if is_delayed else change()
+    assert {str(each.path) for each in caught.traceback} == {__file__}
+    assert caught.traceback[-1].name == "<lambda>"
+
+
 def test_handler_waits_for_the_outermost_change(protected, lock, change, steps):
     def outer():
         under_with(lock, change)
@@ -189,6 +198,7 @@ def test_other_locks_do_not_delay_a_handler(lock, change, steps):
     assert steps == []
 
 
+@pytest.mark.parametrize("lock", [threading.RLock], indirect=True)  # greenlets share a thread
 def test_change_in_another_thread_does_not_delay_a_handler(protected, change, steps):
     barrier = threading.Barrier(2)
     thread = threading.Thread(target=protected, args=[lambda: (barrier.wait(), barrier.wait())])
@@ -321,7 +331,7 @@ def test_long_operation_is_interrupted_between_its_time_slices(lock, change, ste
     assert steps == ["changed", *["began", "ended"] * 3]
 
 
-def test_profile_function_is_kept(protected, change):
+def test_profile_function_is_kept_and_prevents_the_delay(protected, change, steps):
     def profile(*_):
         pass
 
@@ -332,14 +342,16 @@ def test_profile_function_is_kept(protected, change):
         assert sys.getprofile() is profile
     finally:
         sys.setprofile(None)
+    assert steps == []
 
 
-def test_cprofile_continues_after_a_signal(protected, change):
+def test_cprofile_continues_and_prevents_the_delay_only_on_python_3_11(protected, change, steps):
     with cProfile.Profile() as profile:
         with pytest.raises(Interrupt):
             protected(change)
         wait(lambda: None)
     assert wait.__code__ in [each.code for each in profile.getstats()]
+    assert steps == ["changed"] * (sys.version_info >= (3, 12))
 
 
 def test_trace_function_is_kept_and_receives_one_return_per_call(protected, change, steps):
