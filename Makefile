@@ -22,14 +22,17 @@ PARALLEL_BY_FILE = --dist each -n $$(($(CORES) + 1)) -o console_output_style=cla
 PARALLEL_WITH_SERVERS = --dist worksteal -n $$(($(CORES) + 3))
 # Unused plugins and the faulthandler timer slow down every test. The watchdog reports hung tests.
 QUICK := -m "not integration" -p no:anyio -p no:rerunfailures -o faulthandler_timeout=0
+# The delay of signal handlers depends on details of each Python version.
+SIGNAL_TESTS := $(patsubst %,tests/interrupts/test_%.py,installation mechanism other_libraries)
 # The tests that CI repeats under Wine, and against the wheel.
 PLATFORM_TESTS := tests/platforms tests/server/test_loops.py tests/shared/test_share.py \
-	tests/storage/commit/test_opening_and_closing.py tests/storage/segments/test_disk_files.py
+	tests/storage/commit/test_opening_and_closing.py tests/storage/segments/test_disk_files.py \
+	$(SIGNAL_TESTS)
 SMOKE_TESTS := $(PLATFORM_TESTS) tests/testing/test_other_protocols.py tests/docs/test_pytest_blocks.py
 WINDOWS_PYTEST := $(PY) .ci/windows_test.py --hypothesis-profile=brief
 # The integration tests that also run under Wine.
 WINDOWS_INTEGRATION := tests/platforms tests/storage tests/scenarios tests/shared tests/testing \
-	tests/processes tests/snapshots tests/cli/test_log_check_and_repair.py \
+	tests/processes tests/snapshots tests/cli/test_log_check_and_repair.py $(SIGNAL_TESTS) \
 	--ignore=tests/testing/differential $(patsubst %,tests/node/test_%.py,listeners logging memory \
 	parent_process ready_file serve serve_test_mode startup storage_failure)
 
@@ -91,8 +94,9 @@ mutation: $(VENV)/mutmut-$(MUTMUT).stamp  ## Plant bugs in the code that confirm
 
 ##@ Other environments
 
-wheel-test: $(VENV)/dev.stamp  ## Run the quick tests against a built wheel, with each WHEEL_PYTHON
+wheel-test: $(VENV)/dev.stamp  ## Run the quick tests and the signal tests against a built wheel, with each WHEEL_PYTHON
 	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON) -- $(PARALLEL) $(QUICK)
+	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON) -- $(PARALLEL) -m "" $(SIGNAL_TESTS)
 
 wheel-smoke: $(VENV)/dev.stamp
 	$(PY) .ci/wheel_test.py $(lastword $(WHEEL_PYTHON)) -- $(SMOKE_TESTS)

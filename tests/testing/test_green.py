@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from ..support.platforms import WINDOWS
+
 pytestmark = pytest.mark.integration
 
 PATCHES = {
@@ -37,6 +39,8 @@ def test_suite_passes_whether_patched_before_or_after_the_plugin_loads(tmp_path,
         env={
             **os.environ,
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            # On Windows, eventlet's resolver imports Trio, which `monkey_patch` cannot inspect.
+            "EVENTLET_NO_GREENDNS": "yes" if WINDOWS else "no",
             "LIBRARY": library,
             "PATCH": when,
             "PATCH_CODE": PATCHES[library],
