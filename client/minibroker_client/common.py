@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import NAMESPACE_OID, uuid4, uuid5
+
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 
 from .blocking.declaring import maybe_declare
 from .channel import Channel
@@ -157,6 +159,7 @@ def eventloop(
         try:
             conn.drain_events(timeout=timeout)
         except TimeoutError:
+            reraise_interrupt()
             if timeout and not ignore_timeouts:
                 raise
         else:
@@ -320,7 +323,7 @@ def ignore_errors(
         The result of `fun`, or `None` if an error was suppressed. Without `fun`, a context manager
         that suppresses the errors.
     """
-    ignoring = suppress(*conn.connection_errors, *conn.channel_errors)
+    ignoring = suppress_errors(*conn.connection_errors, *conn.channel_errors)
     if fun is None:
         return ignoring
     with ignoring:

@@ -21,6 +21,7 @@ from typing import Any
 
 from minibroker.common.compression import CODECS, CodecNotInstalled, OutputTooLarge, check_size
 from minibroker.common.entry_points import load_entry_points
+from minibroker.common.signals import reraise_interrupt
 
 from .exceptions import (
     CompressionNotInstalled,
@@ -191,6 +192,7 @@ class CompressionRegistry:
         try:
             return encoder(body.encode() if isinstance(body, str) else body), full_type
         except Exception as exc:
+            reraise_interrupt()
             raise EncodeError(f"cannot compress as {full_type}: {exc}") from exc
 
     def decompress(self, body: bytes, content_type: str, *, max_size: int | None = None) -> bytes:
@@ -222,6 +224,7 @@ class CompressionRegistry:
         except SerializationError:
             raise
         except Exception as exc:
+            reraise_interrupt()
             raise DecodeError(f"cannot decompress {full_type} content: {exc}") from exc
 
     def _load(self, t: str) -> str:

@@ -11,6 +11,8 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from minibroker.common.signals import reraise_interrupt
+
 from .channel import Channel
 from .common import ignore_errors
 from .connection import Connection
@@ -160,6 +162,7 @@ class ConsumerMixin:
             except ConsumerCancelled:
                 logger.warning("A consumer was cancelled by the broker, starting again")
             except errors:
+                reraise_interrupt()
                 logger.warning("Connection to broker lost, trying again", exc_info=True)
 
     def consume(
@@ -194,6 +197,7 @@ class ConsumerMixin:
                 try:
                     _drain(connection, safety_interval)
                 except TimeoutError:
+                    reraise_interrupt()
                     if not connection._engine.recovers:  # otherwise the next wait reconnects
                         connection.heartbeat_check()
                     elapsed += safety_interval

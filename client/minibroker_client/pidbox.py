@@ -16,6 +16,8 @@ from contextlib import contextmanager
 from copy import copy
 from typing import Any
 
+from minibroker.common.signals import reraise_interrupt
+
 from . import consumer as consumers
 from .channel import Channel
 from .clocks import LamportClock
@@ -151,6 +153,7 @@ class Node:
         try:
             reply = (self.handle_call if reply_to else self.handle_cast)(method, arguments)
         except Exception as error:
+            reraise_interrupt()
             logger.exception("the command %r failed", method)
             reply = {"error": repr(error)}
         if reply_to:
@@ -376,7 +379,7 @@ class Mailbox:
                 while not limit or len(replies) < limit:
                     self._connection().drain_events(timeout=timeout)
         except TimeoutError:
-            pass
+            reraise_interrupt()
         finally:
             del self.unclaimed[ticket]
         return replies

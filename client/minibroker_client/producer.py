@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.content_types import charset_of
+from minibroker.common.signals import reraise_interrupt
 
 from .blocking.declaring import maybe_declare
 from .blocking.retry import RetryPolicy
@@ -451,6 +452,7 @@ class Producer:
                 for entity in needed:
                     maybe_declare(entity, channel)
             except connection.recoverable_connection_errors:
+                reraise_interrupt()
                 if (
                     connection.buffer is None
                     or connection.connected

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Self
 
 from minibroker.common import forks
 from minibroker.common.real_time import NothingPending, monotonic
+from minibroker.common.signals import reraise_interrupt
 
 from .blocking.event_sources import LocalSource, SocketSource, event_source
 from .blocking.redialling import Redialler
@@ -170,6 +171,7 @@ class Watcher:
                 return False
             source.transport.drain(0)
         except self._connection.connection_errors as error:
+            reraise_interrupt()
             if source.transport.closed:
                 self._on_lost(error)
             elif not isinstance(error, NothingPending):  # otherwise another thread took the event

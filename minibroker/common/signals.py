@@ -5,8 +5,14 @@ thread anywhere.
 from __future__ import annotations
 
 import signal
+import sys
+from contextlib import suppress
 from traceback import walk_tb
-from types import CodeType
+from types import CodeType, TracebackType
+
+from .real_time import NothingPending
+
+SIGNALS = tuple(signal.valid_signals())
 
 
 def raised_by_signal_handler(error: BaseException) -> bool:
@@ -16,8 +22,38 @@ def raised_by_signal_handler(error: BaseException) -> bool:
     Such an exception must propagate to the caller, and does not mean that the interrupted work
     failed.
     """
-    handlers = {_code_of(signal.getsignal(each)) for each in signal.valid_signals()}
-    return any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__))
+    if isinstance(error, NothingPending):  # a program that polls raises many of these
+        return False
+    called = {frame.f_code for frame, _ in walk_tb(error.__traceback__)}
+    handlers = filter(callable, map(signal.getsignal, SIGNALS))
+    return len(called) > 1 and not called.isdisjoint(map(_code_of, handlers))
+
+
+def is_interrupt(error: BaseException) -> bool:
+    """Return whether an exception must take precedence over an earlier, ordinary one."""
+    return not isinstance(error, Exception) or raised_by_signal_handler(error)
+
+
+def reraise_interrupt() -> None:
+    """Raise the exception that is being handled again if it came from a signal handler.
+
+    Call this first in an `except` block that would otherwise suppress, retry or convert it.
+    """
+    if (error := sys.exception()) is not None and raised_by_signal_handler(error):
+        raise error
+
+
+class suppress_errors(suppress):  # noqa: N801 -- named like its base class
+    """Like `contextlib.suppress`, but an exception from a signal handler propagates."""
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool:
+        is_suppressed = super().__exit__(kind, error, traceback)
+        return is_suppressed and error is not None and not raised_by_signal_handler(error)
 
 
 def _code_of(handler: object) -> CodeType | None:

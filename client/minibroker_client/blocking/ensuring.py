@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.signals import reraise_interrupt
+
 from ..exceptions import OperationalError
 from .retry import RetryPolicy
 
@@ -37,6 +39,8 @@ def call_with_retries(
             *connection.recoverable_connection_errors,
             *connection.recoverable_channel_errors,
         ) as error:
+            if not isinstance(error, policy.retry_errors):
+                reraise_interrupt()
             connection._engine.call_lifecycle().raise_if_closed()
             if retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):

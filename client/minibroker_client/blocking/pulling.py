@@ -9,11 +9,11 @@ prefetch limit of 1 exists only while the queue is empty and the application is 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from queue import Empty
 
 from minibroker.common.publish_roles import hand_out
 from minibroker.common.real_time import monotonic
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import PSEUDO_QUEUE
@@ -103,6 +103,7 @@ class Puller:
                     else self._fetch_until(deadline)
                 )
             except channel._client.recoverable_connection_errors:
+                reraise_interrupt()
                 if not self._is_handled_by_draining():
                     raise
                 fetched = None
@@ -185,6 +186,7 @@ class Puller:
                 try:
                     channel._client.drain_events(time_until(end))
                 except TimeoutError:
+                    reraise_interrupt()
                     expired = True
             # A message that arrives during the cancel is returned too, instead of being requeued.
             with deadline:
@@ -211,6 +213,7 @@ class Puller:
         try:
             self._start(raw, consumer, tag)
         except channel._client.recoverable_connection_errors:
+            reraise_interrupt()
             if not self._is_handled_by_draining():
                 raise
 
@@ -233,7 +236,7 @@ class Puller:
         unread: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
         for delivery, _ in () if self._auto_ack else arrived:
             unread.hold(delivery)
-        with suppress(*TRANSPORT_ERRORS):
+        with suppress_errors(*TRANSPORT_ERRORS):
             self._channel._stop_consumer(tag, unread)
         for delivery, _ in arrived if self._auto_ack else ():
             self._receive(delivery)

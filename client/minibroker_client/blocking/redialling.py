@@ -15,6 +15,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from minibroker.common.real_time import monotonic
+from minibroker.common.signals import reraise_interrupt
 
 from ..exceptions import OperationalError
 from ..transport.base import ClientConnection
@@ -63,6 +64,7 @@ class Redialler:
                 raise result
             self._engine.adopt(self._lifecycle, result)
         except self._engine.temporary_errors as error:
+            reraise_interrupt()
             self._retry(error)
             return False
         return True

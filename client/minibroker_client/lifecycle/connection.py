@@ -14,6 +14,8 @@ from operator import attrgetter
 from typing import Generic, TypeVar
 from weakref import WeakSet
 
+from minibroker.common.signals import suppress_errors
+
 from ..exceptions import ConnectionLost, RecoverableConnectionError
 from ..transport.steps import TRANSPORT_ERRORS, ConnectionIO, resolve
 from .channel import ChannelLifecycle, ChannelState
@@ -150,7 +152,7 @@ class ConnectionLifecycle(Generic[T]):
         except BaseException:
             if self.transport is transport:
                 self.disconnect()
-            with suppress(*TRANSPORT_ERRORS):
+            with suppress_errors(*TRANSPORT_ERRORS):
                 await resolve(transport.close())
             raise
         if self.transport is transport:

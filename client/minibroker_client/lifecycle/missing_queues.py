@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from minibroker.common.signals import reraise_interrupt
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable, resolve
@@ -42,6 +43,7 @@ async def suspend_if_node_is_down(
         error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
         is_down = is_queue_unavailable(error) if error else monotonic() - start > PROMPT_REPLY
     except TRANSPORT_ERRORS as failure:
+        reraise_interrupt()
         is_down = isinstance(failure, TimeoutError)
     if transport.closed:  # the consumer shares the fate of its channel
         return True
@@ -78,4 +80,5 @@ async def await_missing_queues(
                     consumers.drop(tag)
                     on_dropped()
     except TRANSPORT_ERRORS as failure:  # the consumers restart with the connection
+        reraise_interrupt()
         logger.warning("cannot restart the consumers of %s yet: %s", channel.facade, failure)

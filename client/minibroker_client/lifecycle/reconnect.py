@@ -14,6 +14,7 @@ from itertools import count, cycle
 from math import inf
 
 from minibroker.common.advice import warn_user
+from minibroker.common.signals import reraise_interrupt
 
 from ..exceptions import InternalError, RecoverableConnectionError
 from ..settings.records import RetrySettings
@@ -175,6 +176,7 @@ async def reconnect(connector: Connector, outage: Outage, deadline: float = inf)
             await resolve(connector.attempt(outage.attempt_timeout(now(), attempt_deadline)))
             return True
         except connector.errors as error:
+            reraise_interrupt()
             connector.raise_if_closed()
             if (decided := outage.after_failure(error, now())) is None:
                 raise

@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from minibroker.common.directory_options import DirectoryOptions
 from minibroker.common.file_urls import file_url
 from minibroker.common.lazy_imports import LazyModule
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
 from minibroker.common.userfiles import check_readable
@@ -55,6 +55,7 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
     try:
         sock = _connect(address, default_port)
     except OSError as error:
+        reraise_interrupt()
         raise with_context(error, f"cannot connect to {where}") from error
     if context is None:
         return sock
@@ -62,6 +63,7 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
         return context.wrap_socket(sock, server_hostname=server_name(address))
     except OSError as error:
         sock.close()
+        reraise_interrupt()
         raise with_context(error, f"TLS handshake with {where} failed") from error
 
 
@@ -103,7 +105,9 @@ def set_socket_options(sock: socket.socket) -> None:
     Without heartbeats, only TCP keepalive detects that the broker's machine has vanished.
     """
     if sock.family in {socket.AF_INET, socket.AF_INET6}:
-        with suppress(OSError):  # macOS rejects them after a reset, which the next read reports
+        with suppress_errors(
+            OSError
+        ):  # macOS rejects them after a reset, which the next read reports
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 

@@ -17,6 +17,7 @@ from math import ceil
 from typing import TypeVar
 
 from minibroker.common.real_time import monotonic
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -63,12 +64,14 @@ class _Select:
         try:
             plain = _socket.socket(fileno=file)  # not eventlet's socket, which would block
         except (OSError, ValueError):  # another thread closed it, which `poll` reports as ready
+            reraise_interrupt()
             return True
         try:
             plain.recv(1, _socket.MSG_PEEK)
         except BlockingIOError:
             return False
         except OSError:
+            reraise_interrupt()
             return True
         finally:
             plain.detach()
@@ -252,7 +255,7 @@ class NonBlockingSocket:
         lose data that was sent to it.
         """
         end = monotonic() + seconds
-        with suppress(OSError):
+        with suppress_errors(OSError):
             self._socket.shutdown(socket.SHUT_WR)
             while (left := end - monotonic()) > 0:
                 received: list[bytes] = []
@@ -270,7 +273,7 @@ class NonBlockingSocket:
         """
         if sys.platform == "win32":  # pragma: no cover -- Windows
             self._recv, self._recv_into, self._ended = lambda _: b"", lambda _: 0, True
-        with suppress(OSError):
+        with suppress_errors(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:

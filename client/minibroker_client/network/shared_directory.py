@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from minibroker.common.signals import reraise_interrupt
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import method_frame
 from minibroker.wire.properties import Properties
@@ -101,6 +102,7 @@ class BlockingDirectoryChannel(DirectoryChannel):
                         return wait(None)
                 return wait(timeout or BLOCKED_TIMEOUT)
             except TimeoutError:
+                reraise_interrupt()
                 if self.connection.blocked is not None:
                     raise self._stall_error(timeout or BLOCKED_TIMEOUT) from None
                 if timeout is not None:

@@ -14,11 +14,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any, cast
 
 from minibroker.common.real_time import drain_timeout, monotonic
-from minibroker.common.signals import raised_by_signal_handler
+from minibroker.common.signals import raised_by_signal_handler, reraise_interrupt, suppress_errors
 
 from .. import exceptions
 from ..transport import deadlines
@@ -109,6 +108,7 @@ class SocketConnection(ConnectionExtras):
         try:
             self.perform(self.protocol.opened, FOREVER if timeout is None else timeout)
         except TimeoutError:
+            reraise_interrupt()
             raise TimeoutError(f"{self._url} did not answer within {timeout:g} seconds") from None
         except exceptions.AMQPError as error:
             error.reply_text = f"{error.reply_text} ({self._url})"
@@ -201,15 +201,16 @@ class SocketConnection(ConnectionExtras):
         Threads that are waiting on the connection get `RecoverableConnectionError`.
         """
         timeout = CLOSE_TIMEOUT if timeout is None else timeout
-        if not self.closed:
-            try:
+        try:
+            if not self.closed:
                 self.perform(self.protocol.close(), timeout)
-            except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
-                if self._wire.finish(timeout):
-                    self.protocol.end(None, arrived=True)
-            except (OSError, exceptions.AMQPError):
-                pass  # the connection is already gone
-        self._end(None)
+        except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
+            if self._wire.finish(timeout):
+                self.protocol.end(None, arrived=True)
+        except (OSError, exceptions.AMQPError):
+            reraise_interrupt()  # otherwise the connection is already gone
+        finally:
+            self._end(None)
 
     def abort(self) -> None:
         """Drop the connection immediately, from any thread. Unsent data is lost.
@@ -619,7 +620,7 @@ class SocketConnection(ConnectionExtras):
         background.remove(self)
         with self.guard:
             if not self._writer.idle and error is None:
-                with suppress(OSError):
+                with suppress_errors(OSError):
                     self._writer.push()  # such as connection.close-ok
             self._wire.close()
             self._writer.discard()

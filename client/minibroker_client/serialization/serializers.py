@@ -11,6 +11,7 @@ from typing import Any
 
 from minibroker.common.content_types import parse_content_type
 from minibroker.common.entry_points import load_entry_points
+from minibroker.common.signals import reraise_interrupt
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
 
@@ -226,6 +227,7 @@ class SerializerRegistry:
         except (SerializerNotInstalled, EncodeError):
             raise
         except Exception as exc:
+            reraise_interrupt()
             raise _encode_error(data, codec.content_type, exc) from exc
         if not isinstance(body, (bytes, str)):
             found = type(body).__name__
@@ -371,6 +373,7 @@ def _wrap_decoder(decoder: Decoder, content_type: str) -> Decoder:
         except (SerializerNotInstalled, DecodeError):
             raise
         except Exception as exc:
+            reraise_interrupt()
             raise _decode_error(content_type, exc) from exc
 
     return read

@@ -21,6 +21,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from minibroker.common.lazy_imports import LazyModule, imported_class
+from minibroker.common.signals import reraise_interrupt
 
 if TYPE_CHECKING:
     import uuid
@@ -189,7 +190,7 @@ def decode(data: Any) -> Any:
         if "__type__" not in text and "\\u00" not in text:
             return plain_decoder()(text)
     except Exception:  # noqa: BLE001 -- `json` accepts the input or reports the error
-        pass
+        reraise_interrupt()
     if not isinstance(data, str):
         data = str(data, json.detect_encoding(bytes(data)))
     return _decode_typed(data)

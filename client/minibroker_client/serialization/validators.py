@@ -10,6 +10,8 @@ from functools import partial
 from importlib import import_module
 from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
 
+from minibroker.common.signals import reraise_interrupt
+
 from . import typed_json
 from .validation_errors import describe_msgspec, describe_pydantic
 
@@ -174,4 +176,5 @@ class PydanticValidator:
             if any(each["type"].endswith("_type") for each in error.errors()):
                 raise
         except Exception:  # noqa: BLE001 -- the application's validators accepted the real value
+            reraise_interrupt()
             return

@@ -10,11 +10,11 @@ import logging
 import socket
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from queue import SimpleQueue
 
 from minibroker.common import forks
 from minibroker.common.green import new_queue
+from minibroker.common.signals import suppress_errors
 
 logger = logging.getLogger(__name__)
 
@@ -26,7 +26,7 @@ class SocketWakeup:
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
-        with suppress(OSError):  # only Windows, where the pair uses TCP, has the option
+        with suppress_errors(OSError):  # only Windows, where the pair uses TCP, has the option
             self._writer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._lock = threading.RLock()
         """Prevents a write to a descriptor number that was closed and reused."""
@@ -40,14 +40,14 @@ class SocketWakeup:
     def set(self) -> None:
         """Make the descriptor readable. Does nothing after `close`."""
         if not self._is_set:
-            with self._lock, suppress(OSError):
+            with self._lock, suppress_errors(OSError):
                 self._is_set = True
                 self._writer.send(b"\0")
 
     def clear(self) -> None:
         """Make the descriptor unreadable. Call this before checking for work."""
         with self._lock:
-            with suppress(OSError):
+            with suppress_errors(OSError):
                 self._reader.recv(64)
             self._is_set = False
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import SERVER_NAMED_PREFIX, Channel
 from minibroker.model.events import Confirmed
@@ -194,6 +195,7 @@ class PublishingChannel(MemoryChannel):
             try:
                 number = self.call_model("basic.publish", self._add_to_batch, deadline, message)
             except TimeoutError:
+                reraise_interrupt()
                 raise NotPublished(NOT_PUBLISHED) from None
             self._last_timed.publish = number, deadline
             return number
@@ -266,7 +268,7 @@ class PublishingChannel(MemoryChannel):
     def _wait_until(self, deadline: Deadline, answered: Callable[[], bool]) -> None:
         """Wait for confirms without calling the backend in this thread."""
         while self._timed_calls.usable() and not self.inner.closed:
-            with suppress(TimeoutError):
+            with suppress_errors(TimeoutError):
                 self._timed_calls.run(partial(self.flush, "basic.publish"), deadline)
             with suppress(NotStarted):
                 self._reader.handle_events_until(deadline)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties
@@ -193,6 +194,7 @@ class ProtocolChannel:
         try:
             self.connection.wait_until_unblocked(timeout)
         except TimeoutError:
+            reraise_interrupt()
             text = f"the broker is blocking publishers: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
 
@@ -238,12 +240,13 @@ class ProtocolChannel:
     def wait_unless_stalled(self, wait: Callable[[float], Any], timeout: float) -> Any:
         """Repeat a wait for confirms while the broker reads. See `SocketChannel`."""
         while True:
-            with suppress(TimeoutError):
+            with suppress_errors(TimeoutError):
                 return wait(timeout or deadlines.REPLY_GRACE)
             try:
                 self.probe()
             except TimeoutError:
-                with suppress(TimeoutError):
+                reraise_interrupt()
+                with suppress_errors(TimeoutError):
                     return wait(0)
                 raise self._stall_error(timeout) from None
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from math import ceil
 from typing import Any
 
 from minibroker.common.publish_roles import role_in
+from minibroker.common.signals import suppress_errors
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp.constants import DIRECTORY_ID
 from minibroker.wire.amqp.spec import BasicAck, ChannelFlowOk
@@ -303,7 +303,9 @@ class NativeConnection(ProtocolConnection):
                 with self.guard:
                     self.shell.push()
                 return
-            with suppress(exceptions.AMQPError, OSError):  # the next read detects a lost socket
+            with suppress_errors(
+                exceptions.AMQPError, OSError
+            ):  # the next read detects a lost socket
                 self.shell.wait_until_sent()
 
     def on_discarded(self, size: int) -> None:
