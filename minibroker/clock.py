@@ -16,6 +16,8 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
+from .common.interrupts import uninterruptible
+
 Duration: TypeAlias = str | float | timedelta
 """A string such as "1h30m", a number of seconds, or a `timedelta`. See `parse_duration`."""
 
@@ -286,6 +288,7 @@ class ManualClock:
 
         await asyncio.to_thread(self.advance, duration)
 
+    @uninterruptible
     def _run_due_now(self) -> None:
         """Run the timers that are due now, without waiting for clients.
 

@@ -16,7 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.content_types import charset_of
+from minibroker.common.interrupts import interruptible, uninterruptible_if_embedded
 from minibroker.common.publish_roles import Handling, hand_out
+from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
@@ -151,6 +153,10 @@ class Channel:
         return self._transport.closed
 
     @property
+    def _is_embedded(self) -> bool:
+        return self._client.parameters.is_embedded
+
+    @property
     def _confirming(self) -> bool:
         """Whether the channel is in confirm mode."""
         return self._lifecycle.confirming
@@ -183,9 +189,10 @@ class Channel:
     def _discard_transport(self, channel: ChannelIO) -> None:
         # Only after `close`: a `KeyboardInterrupt` must not wait for the broker's reply.
         if self._lifecycle.closed:
-            with suppress(*TRANSPORT_ERRORS):
+            with suppress_errors(*TRANSPORT_ERRORS):
                 channel.close()
 
+    @uninterruptible_if_embedded
     def _reopen(self) -> None:
         """Reopen the channel if an error has closed it. Raises that error if no call has yet."""
         lifecycle = self._lifecycle
@@ -288,6 +295,7 @@ class Channel:
 
     # -- declaring
 
+    @uninterruptible_if_embedded
     def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
         reply = self._usable_transport.call(method)
@@ -448,6 +456,7 @@ class Channel:
         purged: spec.QueuePurgeOk = self._usable_transport.call(spec.QueuePurge(name))
         return purged.message_count
 
+    @uninterruptible_if_embedded
     def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
         """Delete a queue (`queue.delete`).
 
@@ -656,6 +665,7 @@ class Channel:
         """Whether the application handles returned messages with a callback."""
         return bool(self.events["basic_return"])
 
+    @interruptible
     def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Pass a returned message to the callbacks, or return its error if there are none."""
         error = returned_error(returned)
@@ -670,6 +680,7 @@ class Channel:
         """Put the channel in transaction mode (`tx.select`)."""
         self._call(spec.TxSelect())
 
+    @uninterruptible_if_embedded
     def tx_commit(self) -> None:
         """Commit the publishes and acknowledgements of the current transaction (`tx.commit`).
 
@@ -681,6 +692,7 @@ class Channel:
         """
         run(self._lifecycle.transaction.end(lambda call: call(self._usable_transport), commit=True))
 
+    @uninterruptible_if_embedded
     def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction (`tx.rollback`)."""
         run(
@@ -708,6 +720,7 @@ class Channel:
         """
         self._usable_transport.call(spec.BasicRecover(requeue))
 
+    @uninterruptible_if_embedded
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
         self,
         queue: str,
@@ -759,6 +772,7 @@ class Channel:
         """
         self._stop_consumer(tag, dispatch=not self._in_callback)
 
+    @uninterruptible_if_embedded
     def _stop_consumer(
         self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False
     ) -> None:
@@ -1156,6 +1170,7 @@ class Channel:
         else:
             self._pool.release(self)
 
+    @uninterruptible_if_embedded
     def close(self) -> None:
         """Close the channel and requeue its unacked messages. Closing it again has no effect."""
         self._lifecycle.close()

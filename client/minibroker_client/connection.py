@@ -9,14 +9,15 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Self, cast
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.common.real_time import monotonic
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.common.urls import is_url
 
 from .blocking.attributes import Parameter, default_port, default_user
@@ -398,6 +399,7 @@ class Connection:
         self.connect()
         return self._new_channel()
 
+    @uninterruptible_if_embedded
     def _new_channel(self, offline: bool = False) -> Channel:
         if offline:
             return Channel(self, self._offline)
@@ -656,6 +658,10 @@ class Connection:
         return self._transport.capabilities
 
     @property
+    def _is_embedded(self) -> bool:
+        return self.parameters.is_embedded
+
+    @property
     def supports_heartbeats(self) -> bool:
         """Whether the transport supports heartbeats."""
         return self.capabilities.heartbeats
@@ -900,7 +906,7 @@ class Connection:
         Args:
             channel: The channel to close.
         """
-        with suppress(*self.connection_errors, *self.channel_errors):
+        with suppress_errors(*self.connection_errors, *self.channel_errors):
             channel.close()
 
     # -- closing
@@ -916,6 +922,7 @@ class Connection:
         """
         self._engine.drop()
 
+    @uninterruptible_if_embedded
     def _close(self) -> None:
         """Close the connection, even a pooled one, and discard the state needed to recover."""
         try:
@@ -944,6 +951,7 @@ class Connection:
         try:
             self.buffer.flush(timeout)
         except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
+            reraise_interrupt()
             logger.warning("closing the connection with unconfirmed messages: %s", error)
         finally:
             lock.release()

@@ -9,7 +9,9 @@ from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
+from minibroker.common.signals import is_interrupt, reraise_interrupt
 
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
@@ -143,6 +145,10 @@ class Consumer:
         return None if self._channel is None else self._channel._client
 
     @property
+    def _is_embedded(self) -> bool:
+        return self._channel is not None and self._channel._is_embedded
+
+    @property
     def queues(self) -> list[Queue]:
         """The consumer's queues, bound to its channel."""
         return list(self._queues.values())
@@ -226,6 +232,7 @@ class Consumer:
             if not self.consuming_from(queue):
                 self._consume(queue, queue.no_ack if no_ack is None else no_ack)
 
+    @uninterruptible_if_embedded
     def _consume(self, queue: Queue, no_ack: bool, arguments: Arguments = None) -> str:
         receive = self._receiver(no_ack)
         if trace_hooks.tracer is not None and not self._is_pulled:
@@ -333,15 +340,13 @@ class Consumer:
                             message.payload = payload
                         else:
                             payload = message._decode_as_sent()
-                            content_type, encoding = (
-                                properties.content_type,
-                                properties.content_encoding,
-                            )
-                            accept, changes = copy(message.accept), rules
-                            read = registry._reader(content_type, encoding)
+                            kind, charset = properties.content_type, properties.content_encoding
+                            accept, read = copy(message.accept), registry._reader(kind, charset)
+                            content_type, encoding, changes = kind, charset, rules
                     elif message._decompression_failed():
                         message._reraise_error()
                 except Exception as error:  # noqa: BLE001 -- reported or re-raised below
+                    reraise_interrupt()
                     self._handle_decode_error(message, error)
                     return
                 if on_message is None:
@@ -406,6 +411,7 @@ class Consumer:
             self._failed or self._channel is None or self._channel._in_callback
         )
 
+    @uninterruptible_if_embedded
     def _stop_consuming(
         self, names: Iterable[str] | None = None, *, dispatch: bool = False
     ) -> None:
@@ -422,7 +428,7 @@ class Consumer:
             try:
                 self.channel._stop_consumer(tag, self._buffer, dispatch=dispatch and failed is None)
             except BaseException as error:  # noqa: BLE001 -- raised below
-                failed = failed or error
+                failed = error if failed is None or is_interrupt(error) else failed
                 if tag in self.channel._consumers:  # The cancel failed; allow another attempt.
                     self._active[name] = tag, no_ack
         if failed is not None:
@@ -496,6 +502,7 @@ class Consumer:
         try:
             self.cancel()
         except Exception:
+            reraise_interrupt()
             if exc_val is None:
                 raise
             logger.warning(

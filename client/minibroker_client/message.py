@@ -15,6 +15,7 @@ from logging import Logger
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.wire.fields import IMMUTABLE_TYPES
 from minibroker.wire.properties import add_metadata
 
@@ -229,6 +230,11 @@ class Message:
         """Whether the message has been acked, rejected or requeued."""
         return self._state in SETTLED
 
+    @property
+    def _is_embedded(self) -> bool:
+        return getattr(self.channel, "_is_embedded", False) is True  # it may be a test's mock
+
+    @uninterruptible_if_embedded
     def ack(self, multiple: bool = False) -> None:
         """Acknowledge the message, so that the broker removes it from the queue.
 
@@ -246,6 +252,7 @@ class Message:
         channel.ack(self.delivery_tag, multiple)
         self._state = "ACK"
 
+    @uninterruptible_if_embedded
     def reject(self, requeue: bool = False) -> None:
         """Reject the message.
 

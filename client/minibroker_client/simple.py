@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import ref
 
 from minibroker.common.real_time import monotonic
-from minibroker.common.urls import LOCAL_SCHEMES
+from minibroker.common.signals import reraise_interrupt
 
 from .blocking.pulling import Puller, can_pull, empty_error
 from .channel import Channel, maybe_channel
@@ -73,9 +73,7 @@ class SimpleBase:
         self.queue = consumer.queues[0]
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
-        self._in_process = self.channel._client.parameters.transport in LOCAL_SCHEMES and (
-            not self.channel._client.parameters.is_shared_directory
-        )
+        self._in_process = self.channel._is_embedded
         if can_pull(self.queue, self.channel._client.parameters.transport):
             self._puller = Puller(consumer, self.queue, self._in_process)
         me = ref(self)
@@ -174,6 +172,7 @@ class SimpleBase:
             try:
                 self.channel._client.drain_events(timeout)
             except TimeoutError:
+                reraise_interrupt()
                 raise empty_error(self.channel, self.queue) from None
             if not buffer and end is not None:
                 timeout = max(0.0, end - monotonic())

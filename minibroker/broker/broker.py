@@ -123,11 +123,11 @@ class Broker(CoreBroker):
         data = data_directory(data) if isinstance(data, str) else data
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         super().__init__(clock, profile, memory_limit, blocked_timeout, path, history)
+        on_fork(self._forked)
         if data is None or storage is None:
             self._model.add_vhost("/")
         else:
             self._open(data, storage)
-        on_fork(self._forked)
 
     @classmethod
     def _open_directory(

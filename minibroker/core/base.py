@@ -18,7 +18,8 @@ from ..clock import Clock, Driver, ManualClock, SystemClock
 from ..common.condition import Condition
 from ..common.failures import FailureLog, logger
 from ..common.forks import reset_lock_after_fork
-from ..common.interrupts import delay_signals_under
+from ..common.interrupts import delay_signals_under, uninterruptible
+from ..common.signals import is_interrupt, reraise_interrupt
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced
@@ -61,6 +62,7 @@ class BrokerBase:
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
+        self._was_close_interrupted = False
         self.directory = None if path is None else str(absolute_path(path))
         """The absolute path of the data directory, or `None` if there is none."""
         self._location = "in memory" if self.directory is None else f"on {self.directory}"
@@ -217,12 +219,13 @@ class BrokerBase:
         with suppress(ValueError):
             self._on_close.remove(callback)
 
+    @uninterruptible
     def close(self) -> None:
         """Close all connections and servers, stop the timers and release the data directory.
 
         When this returns, all durable state is on disk, regardless of the `fsync` setting. If an
         `on_close` callback or closing a connection fails, the error is logged and the broker still
-        closes. Closing the broker again has no effect.
+        closes. Closing the broker again has no effect, except to finish an interrupted call.
 
         Raises:
             LogError: Some changes could not be written to disk. The broker is closed anyway.
@@ -233,17 +236,22 @@ class BrokerBase:
         self._model.stop_deliveries(self._model.connections())
         self._run_close_callbacks()
         with self._lock:
-            if self.closed:
+            if self.closed and not self._was_close_interrupted:
                 return
+            self._was_close_interrupted = False
             # Stop deliveries again, for connections that were opened in the meantime.
             for connection in self._model.stop_deliveries(self._model.connections()):
                 self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
             # A move may be blocked there, without a connection.
             self._model.flow_control.interrupt()
-        self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
-        self._stop_clock()
-        self._close_storage()
+        try:
+            self._run_close_callbacks()  # Another thread may have added some in the meantime.
+            self._stop_clock()
+            self._close_storage()
+        except BaseException as error:  # A slow disk can outlast the delay of a signal handler.
+            self._was_close_interrupted = is_interrupt(error)
+            raise
 
     def _close_storage(self) -> None:
         if self._durability is not None:
@@ -284,6 +292,7 @@ class BrokerBase:
         try:
             call()
         except Exception as error:  # noqa: BLE001 -- logged below
+            reraise_interrupt()
             self._model.on_error(operation, error)
 
     def _ensure_open(self) -> None:

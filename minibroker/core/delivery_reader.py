@@ -14,6 +14,7 @@ from math import inf
 from typing import cast
 
 from ..common.delivery_index import DeliveryIndex
+from ..common.interrupts import uninterruptible
 from ..common.real_time import drain_timeout, monotonic
 from ..errors import MiniBrokerError
 from ..model.channel import Channel
@@ -78,6 +79,7 @@ class DeliveryReader:
                 raise self._translate_error(error) from error
         return self._with_read_lock(self._take_next)
 
+    @uninterruptible
     def commit_and_confirm(self) -> None:
         """Run the pending commit in this thread, and handle its confirm if nothing else is queued.
 
@@ -147,6 +149,7 @@ class DeliveryReader:
             if True in acquired:
                 self._read_lock.release()
 
+    @uninterruptible
     def _take_next(self) -> Entry | Event | None:
         try:
             item: Entry | Event | None = self._connection.delivery_queue.popleft()
@@ -159,6 +162,7 @@ class DeliveryReader:
         self._handle_event(item)
         return None
 
+    @uninterruptible
     def _handle_events(self) -> None:
         events = self._events
         try:

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING
 from ..clock import ManualClock
 from ..common.failures import logger
 from ..common.file_urls import data_directory
+from ..common.interrupts import uninterruptible
 from ..common.lazy_imports import LazyModule
 from ..common.text_values import parse_size
+from ..errors import LogError
 from ..model.limits import MAX_BODY_SIZE
 from .base import BrokerBase
 
@@ -52,31 +54,34 @@ class DirectoryOperations(BrokerBase):
         options: commit.DurabilityOptions,
     ) -> None:
         _exit_handlers.add(commit.close_all)
-        is_manual = isinstance(self.clock, ManualClock)  # It has no timer or commit thread.
         try:
+            self._recover(data, options)
             with self._lock:
-                durability = self._open_storage(data, options)
-                self._clock_offset = durability.clock.ahead
-                self._run_overdue_timers(
-                    durability, sys.maxsize if is_manual else OVERDUE_AT_OPENING
-                )
-        except BaseException:
-            self._stop_clock()
-            self.closed = True
+                has_policies = any(each.policies.list() for each in self.vhosts.values())
+            if has_policies or self._model.parameters:
+                for warning in inactive.plugin_warnings(self._model):
+                    logger.warning("%s", warning)
+        except BaseException:  # The caller has no reference with which to release the directory.
+            with suppress(LogError):
+                self.close()
             raise
+
+    @uninterruptible
+    def _recover(
+        self,
+        data: str | bytes | os.PathLike[str] | filesystem.FileSystem,
+        options: commit.DurabilityOptions,
+    ) -> None:
+        is_manual = isinstance(self.clock, ManualClock)  # It has no timer or commit thread.
+        with self._lock:
+            durability = self._open_storage(data, options)
+            self._clock_offset = durability.clock.ahead
+            self._run_overdue_timers(durability, sys.maxsize if is_manual else OVERDUE_AT_OPENING)
         try:
             if not is_manual:
                 durability.committer.start()
-        except RuntimeError:  # The system cannot start another thread.
-            self._durability = durability
-            self.close()  # Release the directory lock.
-            raise
-        self._durability = durability  # From now on the timer thread commits, too.
-        with self._lock:
-            has_policies = any(each.policies.list() for each in self.vhosts.values())
-        if has_policies or self._model.parameters:
-            for warning in inactive.plugin_warnings(self._model):
-                logger.warning("%s", warning)
+        finally:
+            self._durability = durability  # From now on the timer thread commits, too.
 
     def _run_overdue_timers(self, durability: commit.Durability, limit: int) -> None:
         model, now = self._model, self._model.now()

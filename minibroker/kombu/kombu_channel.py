@@ -11,6 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ..common.interrupts import interruptible, uninterruptible
 from ..errors import AMQPError, ChannelException, MiniBrokerError
 from ..model.channel import Channel as Inner
 from ..model.events import Cancelled, ChannelClosed, Confirmed, Returned
@@ -72,6 +73,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         except MiniBrokerError as error:
             raise self._translate_error(connection, error, method) from error
 
+    @uninterruptible
     def _translate_error(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
         """Close the channel or connection as AMQP requires, and return the error to raise."""
         if connection.inner.closed:
@@ -200,6 +202,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         for callback in tuple(self.events["basic_ack" if event.ok else "basic_nack"]):
             callback(event.tag, event.multiple)
 
+    @interruptible
     def _returned(self, event: Returned) -> None:
         error: Exception = exceptions.error_for_code(
             event.reply_code,
@@ -238,6 +241,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
                 self.inner = self.inner.connection.channel(self.channel_id)
                 self._outstanding = {}  # the new channel numbers its publishes from 1
 
+    @uninterruptible
     def close(self) -> None:
         """Close the channel. Idempotent."""
         connection = self.connection

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..broker.broker import Broker
+from ..common.interrupts import uninterruptible
 from ..core.delivery_reader import DeliveryReader
 from ..core.local import LocalConnection
 from ..errors import AMQPError, ConnectionForced, MiniBrokerError
@@ -90,6 +91,7 @@ class Connection:
         self._close_reported = True
         self.inner.close()
 
+    @uninterruptible
     def channel(self, channel_id: int | None = None) -> Channel:
         """Open a channel."""
         self.check_process()
@@ -189,6 +191,7 @@ class Connection:
 
     # -- Closing
 
+    @uninterruptible
     def close(self) -> None:
         """Close the connection and its channels. Idempotent."""
         self._close_reported = True

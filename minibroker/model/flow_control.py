@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ..common.interrupts import interruptible
 from ..errors import PublisherBlocked, PublisherRefused
 
 if TYPE_CHECKING:
@@ -141,6 +142,7 @@ class FlowControl:
             except Exception as error:  # noqa: BLE001 -- reported below
                 self._on_error("resuming a blocked publisher", error)
 
+    @interruptible
     def wait(
         self,
         timeout: float | None,

@@ -13,6 +13,7 @@ from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
+from minibroker.common.interrupts import interruptible, uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
 from minibroker.wire.amqp import spec
 
@@ -117,6 +118,10 @@ class Channel:
         return self.closed
 
     @property
+    def _is_embedded(self) -> bool:
+        return self._client._is_embedded
+
+    @property
     def _confirming(self) -> bool:
         """Whether the channel is in confirm mode."""
         return self._lifecycle.confirming
@@ -217,6 +222,7 @@ class Channel:
 
     # -- calling
 
+    @uninterruptible_if_embedded
     async def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
         reply = await self._request(lambda raw: raw.call(method))
@@ -615,6 +621,7 @@ class Channel:
         await self._shell.wait_for_disk(deadline - now)
         return deadline
 
+    @interruptible
     def _on_returned(self, returned: Returned) -> None:
         if self.on_return is not None:
             self.on_return(returned_error(returned))
@@ -678,6 +685,7 @@ class Channel:
             partial(connection._on_backlog_full, self), partial(connection._on_backlog_room, self)
         )
 
+    @uninterruptible_if_embedded
     async def _start_consumer(  # noqa: PLR0913 -- as consume
         self,
         queue: str,
@@ -751,6 +759,7 @@ class Channel:
         dispatch = not backlog  # otherwise the messages would only join the backlog
         await self._client.undoing.end_of(self._stop_consumer(tag, backlog, dispatch))
 
+    @uninterruptible_if_embedded
     def _stop_consumer(
         self, tag: str, backlog: Backlog | None, dispatch: bool = False
     ) -> asyncio.Task[None]:
@@ -884,6 +893,7 @@ class Channel:
         """Put the channel in transaction mode. It must have been opened with `confirm=False`."""
         await self._call(spec.TxSelect())
 
+    @uninterruptible_if_embedded
     async def tx_commit(self) -> None:
         """Commit the publishes and acknowledgements of the current transaction.
 
@@ -896,6 +906,7 @@ class Channel:
         """
         await self._lifecycle.transaction.end(self._request, commit=True)
 
+    @uninterruptible_if_embedded
     async def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction."""
         await self._lifecycle.transaction.end(self._request, commit=False)

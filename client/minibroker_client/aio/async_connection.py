@@ -13,6 +13,8 @@ from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, cast
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
+
 from ..exceptions import ConnectionLost, LeaseLost
 from ..lifecycle.connection import ConnectionLifecycle
 from ..lifecycle.policy import ASYNCIO
@@ -33,7 +35,7 @@ from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog
 from .shells import AsyncShell, open_shell
-from .undo import UndoTasks
+from .undo import UndoTasks, was_interrupted
 
 if TYPE_CHECKING:
     from .buffering.async_buffer import AsyncBuffer
@@ -188,6 +190,10 @@ class Connection:
         return self._loop
 
     @property
+    def _is_embedded(self) -> bool:
+        return self._urls[0].is_embedded
+
+    @property
     def _topology(self) -> Topology:
         """The declarations that are restored after a reconnect."""
         return self._lifecycle.topology
@@ -209,6 +215,7 @@ class Connection:
         """
         return Pending(partial(self._open_channel, confirm))
 
+    @uninterruptible_if_embedded
     async def _open_channel(self, confirm: bool) -> Channel:
         while True:
             await self._available()
@@ -268,7 +275,13 @@ class Connection:
 
     async def _open(self) -> Connection:
         """Connect to the first reachable URL. If there is none, raise the last one's error."""
-        await self._connect(self._attempt, TEMPORARY_ERRORS, ONE_ROUND.over(self._settings.retry))
+        retry = ONE_ROUND.over(self._settings.retry)
+        try:
+            await self._connect(self._attempt, TEMPORARY_ERRORS, retry)
+        except BaseException:
+            if self._is_embedded and hasattr(self, "_shell"):  # interrupted once it was open
+                await self._shell.close()
+            raise
         return self
 
     async def _open_another(self) -> Connection:
@@ -290,6 +303,7 @@ class Connection:
             Outage(retry, now(), len(urls), partial(urls.rotate, -1), (ExclusiveQueueLocked,)),
         )
 
+    @uninterruptible_if_embedded
     async def _attempt(self, limit: float | None) -> None:
         parameters = self._urls[0]
         build = partial(
@@ -452,10 +466,14 @@ class Connection:
         A broker that is frozen or is blocking the connection delays it by up to 5 seconds more.
         """
         self._check_loop()
-        if self._closing is None:
+        await self.undoing.end_of(self._start_closing())
+
+    @uninterruptible_if_embedded
+    def _start_closing(self) -> asyncio.Task[None]:
+        if self._closing is None or was_interrupted(self._closing):
             self._lifecycle.close()
             self._closing = self.undoing.start(self._close())
-        await self.undoing.end_of(self._closing)
+        return self._closing
 
     async def wait_closed(self) -> None:
         """Wait until the connection is closed, or is lost and will not be recovered."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.jobs.headers import ORIGINAL_KEY, ORIGINAL_QUEUE
 from minibroker.jobs.names import dead_queue
 
@@ -133,6 +134,7 @@ class IncomingMessage(ReceivedMessage):
         super().reject(requeue)
         return self.channel._settled
 
+    @uninterruptible_if_embedded
     def nack(self, multiple: bool = False, requeue: bool = True) -> Awaitable[None]:
         """Reject the message with `basic.nack`. Unlike `reject`, this requeues by default.
 

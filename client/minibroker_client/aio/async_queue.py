@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import has_delivery_limit
@@ -191,6 +192,11 @@ class QueueIterator:
         self._ended = False
         self._error: Exception | None = None
 
+    @property
+    def _is_embedded(self) -> bool:
+        return self.channel._is_embedded
+
+    @uninterruptible_if_embedded
     async def __aenter__(self) -> Self:
         no_ack, exclusive, arguments = self._options
         channel = self.channel

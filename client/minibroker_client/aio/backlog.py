@@ -7,6 +7,7 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
+from minibroker.common.interrupts import interruptible
 from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.deliveries import DeliveryBuffer
@@ -72,6 +73,7 @@ class ConsumerCallback:
         self._backlog = backlog
         self._tasks: set[asyncio.Future[Any]] = set()
 
+    @interruptible
     def __call__(self, message: Any) -> None:
         """Handle a message now, or when a task has ended."""
         if self._limit is not None and len(self._tasks) >= self._limit:

@@ -7,6 +7,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutine
 from typing import Any, TypeVar, cast
 
+from minibroker.common.interrupts import uninterruptible
+from minibroker.common.signals import is_interrupt
+
 from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable
 
 T = TypeVar("T")
@@ -23,6 +26,13 @@ async def result_of(future: asyncio.Future[T]) -> T:
     if not future.done():
         await asyncio.wait([future])
     return future.result()
+
+
+def was_interrupted(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task has ended by cancellation, or by a signal handler's exception."""
+    if not task.done() or task.cancelled():
+        return task.cancelled()
+    return (error := task.exception()) is not None and is_interrupt(error)
 
 
 class UndoTasks:
@@ -46,6 +56,7 @@ class UndoTasks:
         if self._cancelling:
             await asyncio.wait(self._cancelling, timeout=CANCEL_TIMEOUT)
 
+    @uninterruptible
     def start(
         self, work: Coroutine[Any, Any, T], cancels_consumer: bool = False
     ) -> asyncio.Task[T]:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.common import forks
+from minibroker.common.interrupts import uninterruptible_if_embedded
+from minibroker.common.signals import reraise_interrupt, suppress_errors
 
 from ..channel import Channel
 from ..exceptions import ConnectionLost, ConsumerCancelled, InternalError, OperationalError
@@ -135,6 +136,10 @@ class Engine:
         return self.call_lifecycle().open_transport()
 
     @property
+    def _is_embedded(self) -> bool:
+        return self.connection.parameters.is_embedded
+
+    @property
     def url_count(self) -> int:
         """The number of URLs in one round of failover."""
         return max(1, len(self.connection.alt))
@@ -147,7 +152,7 @@ class Engine:
         """Check whether the connection was lost, so that the next use reconnects."""
         transport = self.lifecycle.transport
         if transport is not None:
-            with suppress(*self.connection.connection_errors):
+            with suppress_errors(*self.connection.connection_errors):
                 transport.heartbeat_check()
 
     # -- Connecting with retries
@@ -188,6 +193,7 @@ class Engine:
         try:
             return run(reconnect(connector, outage, deadline))
         except connector.errors as error:
+            reraise_interrupt()
             if wrap_errors and not lifecycle.closed:
                 raise OperationalError(str(error)) from error
             raise
@@ -236,6 +242,7 @@ class Engine:
         self.drop()
         self._attempt(lifecycle)
 
+    @uninterruptible_if_embedded
     def _attempt(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
         """Connect to the current URL and restore all state, unless another thread has done so."""
         with self.lock:  # not held between attempts, so that other threads can use the outbox
@@ -376,6 +383,7 @@ class Engine:
             except TimeoutError:
                 raise
             except self.connection.recoverable_connection_errors as error:
+                reraise_interrupt()
                 if lifecycle.closed or is_open(transport):
                     raise
                 lost = error
@@ -430,7 +438,7 @@ class Engine:
     def close_transport(self, transport: ClientConnection | None) -> None:
         """Close a transport connection, ignoring connection errors."""
         if transport is not None:
-            with suppress(*self.connection.connection_errors):  # it was already lost
+            with suppress_errors(*self.connection.connection_errors):  # it was already lost
                 transport.close()
 
     def forked(self, parent: int) -> None:
@@ -440,6 +448,7 @@ class Engine:
         if self.connection.buffer is not None:
             self.connection.buffer.forked()
 
+    @uninterruptible_if_embedded
     def drop(self) -> None:
         """Close the transport connection, but retain the state needed to recover."""
         self.connection.declared_entities.clear()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias
 
+from minibroker.common.interrupts import interruptible
+from minibroker.common.signals import is_interrupt, suppress_errors
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import STREAM_OFFSET
 
@@ -198,7 +199,7 @@ class Consumers:
             if socket is not None and dispatched > QUORUM_PREFETCH:
                 probe = await _await_acks(channel, socket, consumer.queue, lambda: False)
             if probe is not None:
-                with suppress(*TRANSPORT_ERRORS):
+                with suppress_errors(*TRANSPORT_ERRORS):
                     await resolve(probe.close())
 
     def _socket_with_lagging_acks(
@@ -371,9 +372,9 @@ async def stop_consumer(
     failure: BaseException | None = None
     while arrived and callback is not None and (no_ack or failure is None):
         try:
-            callback(arrived.popleft())
+            _dispatch(callback, arrived.popleft())
         except BaseException as error:  # noqa: BLE001 -- raised below
-            failure = failure or error
+            failure = error if failure is None or is_interrupt(error) else failure
             if not isinstance(error, Exception):
                 break
     unread: DeliveryBuffer[Any] = DeliveryBuffer() if buffer is None else buffer
@@ -383,6 +384,11 @@ async def stop_consumer(
     if failure is not None:
         raise failure
     return requeued
+
+
+@interruptible
+def _dispatch(callback: Callable[[Delivery], object], delivery: Delivery) -> None:
+    callback(delivery)
 
 
 async def _await_acks(
@@ -403,7 +409,7 @@ async def _await_acks(
     """
     probe = None
     # A queue with a single active consumer rejects the fetch, but also only after the acks.
-    with suppress(*TRANSPORT_ERRORS):
+    with suppress_errors(*TRANSPORT_ERRORS):
         await resolve(channel.call(spec.BasicCancel("")))  # the channel has forwarded the acks
         probe = await resolve(socket.connection.channel(Listener()))
         check = spec.QueueDeclare(queue, passive=True)

@@ -18,6 +18,7 @@ from types import MethodType
 from typing import cast
 
 from minibroker import Broker
+from minibroker.common.interrupts import uninterruptible
 from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
@@ -91,6 +92,7 @@ class LocalTransport:
         """Store `acquire`, which returns an address's broker and a function that releases it."""
         self._acquire = acquire
 
+    @uninterruptible
     def connect(self, address: Address) -> MemoryConnection:
         """Connect to the broker for an address.
 

@@ -7,6 +7,7 @@ from math import inf
 from time import sleep
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from minibroker.common.interrupts import interruptible
 from minibroker.common.real_time import monotonic
 from minibroker.errors import (
     AMQPError,
@@ -332,6 +333,7 @@ class PersistentChannel(MemoryChannel):
             yield STORAGE_RETRY_DELAY
         self.write_failed = False
 
+    @interruptible
     def _on_write_failure(self, settles: bool, timeout: float | None = None) -> None:
         self.write_failed = True
         for delay in self.storage_retries(settles, timeout) if self.waits_for_storage else ():

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from minibroker.common.delivery_index import DeliveryIndex
+from minibroker.common.interrupts import uninterruptible
 from minibroker.core.delivery_reader import DeliveryReader
 from minibroker.core.local import LocalConnection
 from minibroker.errors import (
@@ -108,13 +109,12 @@ class ModelConnection(ConnectionExtras):
     def drain(self, timeout: float | None = None) -> None:
         """Wait for the next delivery or event and dispatch it; see `Connection.drain`."""
         item: Entry | Event | None
-        if self.confirming:
+        try:
+            item = None if self.confirming else self._popleft()  # without the lock of `take`
+        except IndexError:
+            item = None
+        if item is None:
             item = self.reader.take(timeout)
-        else:
-            try:
-                item = self._popleft()
-            except IndexError:  # the fast path above avoids the lock that waiting needs
-                item = self.reader.take(timeout)
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
         elif item is not None:
@@ -155,6 +155,7 @@ class ModelConnection(ConnectionExtras):
         else:
             channel.listener.returned(Returned(event.message, event.reply_code, event.reply_text))
 
+    @uninterruptible
     def handle_error(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
@@ -181,6 +182,7 @@ class ModelConnection(ConnectionExtras):
     def heartbeat_check(self) -> None:
         """Do nothing: an in-process connection has no heartbeats."""
 
+    @uninterruptible
     def close(self) -> None:
         """Close the connection and release its broker."""
         self.inner.close()

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
+from ...common.interrupts import interruptible, uninterruptible
 from ...common.real_time import monotonic
 from ...errors import InternalError
 from ...model.flow_control import LOG_BEHIND
@@ -76,6 +77,7 @@ class Committer(AbstractCommitter):
 
     # -- Committing
 
+    @uninterruptible
     def commit(self) -> bool:
         """Commit the pending changes in this thread.
 
@@ -106,6 +108,7 @@ class Committer(AbstractCommitter):
                     self.changed.notify_all()
         return True
 
+    @uninterruptible
     def _commit_instead(self) -> str | None:
         """Commit the changes that `write_out` could not append. Returns any failure's reason."""
         writer = self.writer
@@ -199,6 +202,7 @@ class Committer(AbstractCommitter):
                 return
         self.commit()
 
+    @uninterruptible
     def commit_if_backlogged(self) -> None:
         """Commit if more data is pending than the amount at which publishers are blocked.
 
@@ -212,6 +216,7 @@ class Committer(AbstractCommitter):
 
     # -- Waiting for commits
 
+    @uninterruptible
     def commit_pending_confirms(self) -> None:
         """Commit in this thread if confirms are pending and no other thread is committing.
 
@@ -245,6 +250,7 @@ class Committer(AbstractCommitter):
         elif self.worker is None and self.commit() and self.journal.has_work:
             self.commit()  # Write the transient messages that the first commit spilled.
 
+    @interruptible
     def wait(self, sync: bool = False) -> None:
         """Block until all changes reported so far are committed.
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any, cast
 
+from ...common.interrupts import uninterruptible
 from ...errors import InternalError, LogError
 from ...jobs.names import OTHER
 from ...model.broker_model import BrokerModel
@@ -166,6 +167,7 @@ class Durability:
         """Apply those of `limits` that are stricter than the current ones. Thread-safe."""
         self.change_limits(lambda current: current.combined(limits))
 
+    @uninterruptible
     def change_limits(self, change: Callable[[DiskLimits], DiskLimits]) -> None:
         """Replace the limits with the result of `change`, which receives them. Thread-safe."""
         writer, space = self._writer, self._writer.space
@@ -202,6 +204,7 @@ class Durability:
         for part in checkpoints.encode_chunks(position, self._writer.log.identity, records):
             yield checkpoints.checkpoint_name(position), part
 
+    @uninterruptible
     def _capture(self, stack: ExitStack) -> tuple[int, Iterable[JournalRecord], Iterator[Chunk]]:
         """Return a checkpoint's position and records, and the segments at that point in time."""
         log = self._writer.log
@@ -228,6 +231,7 @@ class Durability:
         if isinstance(self._files, LockedDirectory):
             self._writer.log.close()
 
+    @uninterruptible
     def close(self, *, at_exit: bool = False) -> None:
         """Write the pending changes and a checkpoint, and release the directory.
 

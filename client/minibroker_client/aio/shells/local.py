@@ -14,6 +14,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeGuard
 
+from minibroker.common.interrupts import uninterruptible
 from minibroker.common.lazy_imports import LazyModule
 from minibroker.jobs.features import FEATURES
 
@@ -148,14 +149,19 @@ class LocalShell(AsyncShell["MemoryChannel"]):
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._poll)
 
+    @uninterruptible
     def _poll(self) -> None:
         self._wakeup_scheduled = False
         self._events_left = EVENTS_PER_ITERATION
         if self._inner.closed:
             self._end()
-        else:
+            return
+        try:
             self._on_event()
-            self._abandon_confirms()
+        except BaseException:  # a callback was interrupted, and the loop may be run again
+            self._wake()
+            raise
+        self._abandon_confirms()
 
     def dispatch(self) -> bool:
         """Dispatch one delivery or event; see `AsyncShell.dispatch`."""
@@ -263,6 +269,7 @@ class LocalShell(AsyncShell["MemoryChannel"]):
         finally:
             self._end()
 
+    @uninterruptible
     def _end(self) -> None:
         if not self._ended:
             self._ended = True
