@@ -2,11 +2,16 @@
 
 import pytest
 
+MARKS = [
+    pytest.mark.integration,
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),  # interrupted before that
+]
+
 
 @pytest.fixture(
     params=[
-        pytest.param(8, marks=pytest.mark.integration, id="sample"),
-        pytest.param(None, marks=[pytest.mark.integration, pytest.mark.full], id="all"),
+        pytest.param(8, marks=MARKS, id="sample"),
+        pytest.param(None, marks=[*MARKS, pytest.mark.full], id="all"),
     ]
 )
 def limit(request):

@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 from pathlib import Path
+from traceback import walk_stack
 from zlib import crc32
 
 TESTS = str(Path(__file__).parents[1])
@@ -31,8 +32,8 @@ def handling(handler):
 class Run:
     """Runs one call, counts the points that it passes, and raises `error` at `target`."""
 
-    def __init__(self, target=None, error=None):
-        self.target, self.error = target, error
+    def __init__(self, within, target=None, error=None):
+        self.within, self.target, self.error = within, target, error
         self.passed = Counter()
         self.fault = None
         self.is_valid = False
@@ -51,7 +52,8 @@ class Run:
         except BaseException as error:
             if not self.is_valid:
                 raise
-            if error is not self.error:
+            is_relabelled = type(error) is type(self.error) and "codec failed" in str(error)  # 3.11
+            if error is not self.error and not is_relabelled:
                 self.fault = f"the interrupt became {error!r}"
         else:
             self.is_valid &= not (self._is_immediate and self._was_ignored)
@@ -90,9 +92,13 @@ class Run:
         if event == "c_return":
             self._visit(frame, "return")
 
+    def _is_within(self, frame):
+        callers = (each.f_globals.get("__name__", "") for each, _ in walk_stack(frame))
+        return any(each.startswith(self.within) for each in callers)
+
     def _visit(self, frame, kind):
         code = frame.f_code
-        if self.is_valid or code.co_filename.startswith(TESTS):
+        if self.is_valid or code.co_filename.startswith(TESTS) or not self._is_within(frame):
             return
         site = (
             frame.f_globals.get("__name__"),
@@ -110,32 +116,34 @@ class Run:
             self._is_immediate = False
 
 
-def sweep(trial, limit=None, accepted=()):
+def sweep(trial, limit=None, accepted=(), within="", errors=ERRORS):
     """Assert that an interrupted call has the effect of the whole call, or of no call.
 
     Args:
         trial: Sets up a program, passes one call to its argument, continues, and returns what it
             has observed.
-        limit: The size of a seeded sample of the points. `None` tries all, with each of `ERRORS`.
+        limit: The size of a seeded sample of the points. `None` tries all, with each of `errors`.
         accepted: Further observations that are correct.
+        within: Interrupt only the calls of modules whose names start with this.
+        errors: The classes of the exceptions to raise.
     """
     whole = trial(lambda call: call())  # this also completes the imports
     outcomes = [whole, trial(lambda _: None), *accepted]
-    counting = Run()
+    counting = Run(within)
     assert trial(counting) == whole
     cases = [
         ((site, turn), kind)
         for site, turns in counting.passed.items()
         for turn in sorted({1, turns // 2 + 1})
-        for kind in ERRORS
+        for kind in errors
     ]
     cases.sort(key=lambda case: crc32(repr(case).encode()))
     faults, reached = [], 0
     for point, kind in cases[:limit]:
-        run = Run(point, kind())
+        run = Run(within, point, kind())
         try:
             observed = trial(run)
-        except Exception as error:  # noqa: BLE001 -- reported with its point
+        except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 -- reported with its point
             observed = error
         reached += run.is_valid
         if run.is_valid and (run.fault or observed not in outcomes):
