@@ -14,6 +14,7 @@ Trio and others that compare the current handler with their own. See "Interrupts
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # typeshed has no stubs for it
+import _thread
 import os
 import sys
 import threading
@@ -28,6 +29,7 @@ from operator import attrgetter
 from types import FrameType
 from typing import Any, TypeAlias, TypeVar
 
+from .green import patches_threads
 from .real_time import monotonic
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -113,6 +115,8 @@ class _Wrapper:
         if profiler is None or isinstance(profiler, _Delay):  # else the program is being profiled
             delay = profiler or _Delay()
             if delay.continues_in(frame):
+                if patches_threads():  # gevent's hub runs no Python code, so no profile function
+                    _thread.start_new_thread(lambda: None, ())
                 sys.setprofile(delay)
                 return
             if profiler is not None:

@@ -390,6 +390,7 @@ class Ticker:
         self._stopped, self._thread = True, None
         self._wakeup = threading.Event()  # The old event's lock may be held forever.
 
+    @uninterruptible  # under gevent and eventlet, handlers run in this thread too
     def _run(self) -> None:
         while not self._stopped and self._driver() is not None:
             try:

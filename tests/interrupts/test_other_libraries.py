@@ -195,6 +195,39 @@ def test_ctrl_c_in_another_greenlet_waits_for_a_change_of_the_main_greenlet(tmp_
     assert Programs(tmp_path).output(source, first=PATCHES[library]) == ["1", "2"]
 
 
+@pytest.mark.sample("log-gevent")
+@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.parametrize("thread", ["log", "ticker"])
+def test_signal_in_a_background_greenlet_interrupts_the_main_one(tmp_path, thread, library):
+    source = f"""
+        import threading
+        from minibroker import Broker, Properties
+        from minibroker.core.base import Ticker
+        from minibroker.storage.commit.worker import CommitWorker
+
+        def interrupt_once(self):
+            setattr(kind, name, original)
+            signal.raise_signal(signal.SIGTERM)
+            return original(self)
+
+        kind, name = {{"log": (CommitWorker, "_wait"), "ticker": (Ticker, "_run_due")}}["{thread}"]
+        original = getattr(kind, name)
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        with Broker(data="queues") as broker:
+            channel = broker.connect().channel()
+            channel.declare_queue("orders", durable=True, arguments={{"x-expires": 600_000}})
+            try:
+                setattr(kind, name, interrupt_once)
+                channel.publish("", "orders", b"", Properties(delivery_mode=2))
+                broker._ticker._wakeup.set()
+                green.sleep(4)
+            except SystemExit:
+                print(*sorted(each.name for each in threading.enumerate() if "mini" in each.name))
+    """
+    lines = Programs(tmp_path).output(source, first=PATCHES[library])
+    assert lines == ["minibroker-log minibroker-ticker"]
+
+
 @requires("signal watchers in gevent's default loop")
 def test_gevent_keeps_the_signal_watcher_that_it_installed_over_a_handler(programs):
     source = """
