@@ -39,6 +39,8 @@ MAX_DELAY = 5.0
 
 A call that is blocked in a C function runs no profile function, so it takes a further signal.
 """
+RECHECK_INTERVAL = 0.001
+"""Seconds between full checks within an `uninterruptible` call, because they slow it down."""
 SIGACTION_SIZE = 512
 """A number of bytes that is larger than `struct sigaction` on every system."""
 SIG_GET = 2
@@ -135,8 +137,16 @@ class _Delay:
         self._start = self._unlocked_at = monotonic()
         self._lock: Any = None
         """The broker lock that the main thread was last seen to hold."""
+        self._thread = threading.get_ident()  # under gevent and eventlet, the greenlet
+        self._recheck_at = 0.0
+        """The time until which only a marked function can end the delay in `_thread`."""
 
     def __call__(self, frame: FrameType, event: str, _: object) -> None:
+        if self._recheck_at:
+            is_same_call = id(frame.f_code) not in _marks and threading.get_ident() == self._thread
+            if is_same_call and monotonic() < self._recheck_at:
+                return
+            self._recheck_at = 0.0
         if not _can_raise_at(frame, event):
             return
         current = frame.f_back if event == "return" else frame
@@ -159,8 +169,13 @@ class _Delay:
         if self._lock is not None:  # a long operation ends between two of its time slices
             return now < self._unlocked_at + MAX_DELAY
         self._unlocked_at = now
-        frames = frame, _suspended_main_greenlet()
-        return now < self._start + MAX_DELAY and any(map(_is_uninterruptible, frames))
+        if now >= self._start + MAX_DELAY:
+            return False
+        if not _is_uninterruptible(frame):
+            return _is_uninterruptible(_suspended_main_greenlet())
+        if threading.get_ident() == self._thread:
+            self._recheck_at = now + RECHECK_INTERVAL
+        return True
 
 
 def _held_lock() -> object:

@@ -331,6 +331,16 @@ def test_long_operation_is_interrupted_between_its_time_slices(lock, change, ste
     assert steps == ["changed", *["began", "ended"] * 3]
 
 
+def test_long_call_is_not_slowed_by_a_search_of_the_stack_at_each_step(change, clock, monkeypatch):
+    searches, search = [], interrupts._is_uninterruptible
+    monkeypatch.setattr(
+        interrupts, "_is_uninterruptible", lambda f: searches.append(1) or search(f)
+    )
+    with pytest.raises(Interrupt):
+        under_mark(None, lambda: change() or [abs(each) for each in range(1000)])
+    assert len(searches) < 10
+
+
 def test_profile_function_is_kept_and_prevents_the_delay(protected, change, steps):
     def profile(*_):
         pass
