@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import queue
 import sys
+from contextlib import suppress
+from types import FrameType
 from typing import Any
 
 
@@ -20,6 +22,28 @@ def patched_by(module: str) -> str | None:
 def patches_threads() -> bool:
     """Return whether a new `threading.Thread` is a greenlet."""
     return patched_by("threading") is not None
+
+
+def is_in_hub() -> bool:
+    """Return whether the library's event loop is running, which an exception would corrupt."""
+    return len(_ancestors()) == 1
+
+
+def suspended_main_frame() -> FrameType | None:
+    """Return the frame at which the main greenlet waits, or `None` if it is running."""
+    ancestors = _ancestors()
+    return ancestors[-1].gr_frame if ancestors else None
+
+
+def _ancestors() -> list[Any]:
+    """Return the current greenlet's ancestors, which end with the hub and the main greenlet."""
+    ancestors = []
+    if patches_threads():
+        with suppress(RuntimeError):  # the process is exiting
+            greenlet = sys.modules["greenlet"].getcurrent()
+            while (greenlet := greenlet.parent) is not None:
+                ancestors.append(greenlet)
+    return ancestors
 
 
 def new_queue() -> queue.SimpleQueue[Any]:

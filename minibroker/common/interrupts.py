@@ -29,7 +29,7 @@ from operator import attrgetter
 from types import FrameType
 from typing import Any, TypeAlias, TypeVar
 
-from .green import patches_threads
+from .green import is_in_hub, patches_threads, suspended_main_frame
 from .real_time import monotonic
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -117,7 +117,7 @@ class _Wrapper:
         if profiler is None or isinstance(profiler, _Delay):  # else the program is being profiled
             delay = profiler or _Delay()
             if delay.continues_in(frame):
-                if patches_threads():  # gevent's hub runs no Python code, so no profile function
+                if patches_threads():  # a greenlet to run the handler in, if all others sleep
                     _thread.start_new_thread(lambda: None, ())
                 sys.setprofile(delay)
                 return
@@ -150,7 +150,7 @@ class _Delay:
         if not _can_raise_at(frame, event):
             return
         current = frame.f_back if event == "return" else frame
-        if self.continues_in(current) or _is_in_finalizer(frame):
+        if self.continues_in(current) or _is_in_finalizer(frame) or is_in_hub():
             return
         tracer = sys.gettrace()
         try:
@@ -172,7 +172,7 @@ class _Delay:
         if now >= self._start + MAX_DELAY:
             return False
         if not _is_uninterruptible(frame):
-            return _is_uninterruptible(_suspended_main_greenlet())
+            return _is_uninterruptible(suspended_main_frame())  # the hub would throw into it
         if threading.get_ident() == self._thread:
             self._recheck_at = now + RECHECK_INTERVAL
         return True
@@ -186,18 +186,6 @@ def _held_lock() -> object:
 def _is_held(lock: Any) -> bool:
     """Return whether this thread holds `lock`, under gevent or eventlet in any of its greenlets."""
     return bool(lock._is_owned()) or getattr(lock, "_owner", None) is not None
-
-
-def _suspended_main_greenlet() -> FrameType | None:
-    """Return the frame into which gevent or eventlet would throw a `KeyboardInterrupt`, if any."""
-    try:
-        greenlet = sys.modules["greenlet"].getcurrent()
-    except (KeyError, AttributeError, RuntimeError):  # not imported yet, or already finalized
-        return None
-    while greenlet.parent is not None:
-        greenlet = greenlet.parent
-    frame: FrameType | None = greenlet.gr_frame
-    return frame
 
 
 def _can_raise_at(frame: FrameType, event: str) -> bool:

@@ -13,10 +13,11 @@ from .programs import Programs
 
 pytestmark = pytest.mark.integration
 
+QUIET = "import os, warnings; warnings.simplefilter('ignore')"  # both libraries print warnings
 PATCHES = {
-    "eventlet": "import os, warnings; warnings.simplefilter('ignore');"
-    "os.environ['EVENTLET_NO_GREENDNS'] = 'yes'; import eventlet as green; green.monkey_patch()",
-    "gevent": "import gevent as green, gevent.monkey; green.monkey.patch_all()",
+    "eventlet": f"{QUIET}; os.environ['EVENTLET_NO_GREENDNS'] = 'yes';"
+    "import eventlet as green; green.monkey_patch()",
+    "gevent": f"{QUIET}; import gevent as green, gevent.monkey; green.monkey.patch_all()",
 }
 
 
@@ -195,7 +196,7 @@ def test_ctrl_c_in_another_greenlet_waits_for_a_change_of_the_main_greenlet(tmp_
     assert Programs(tmp_path).output(source, first=PATCHES[library]) == ["1", "2"]
 
 
-@pytest.mark.sample("log-gevent")
+@pytest.mark.sample("log-gevent", "ticker-eventlet")
 @pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.parametrize("thread", ["log", "ticker"])
 def test_signal_in_a_background_greenlet_interrupts_the_main_one(tmp_path, thread, library):
