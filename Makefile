@@ -23,7 +23,7 @@ PARALLEL_WITH_SERVERS = --dist worksteal -n $$(($(CORES) + 3))
 # Unused plugins and the faulthandler timer slow down every test. The watchdog reports hung tests.
 QUICK := -m "not integration" -p no:anyio -p no:rerunfailures -o faulthandler_timeout=0
 # The delay of signal handlers depends on details of each Python version.
-SIGNAL_TESTS := $(patsubst %,tests/interrupts/test_%.py,installation mechanism other_libraries)
+SIGNAL_TESTS := $(patsubst %,tests/interrupts/test_%.py,installation mechanism other_libraries waits)
 # The tests that CI repeats under Wine, and against the wheel.
 PLATFORM_TESTS := tests/platforms tests/server/test_loops.py tests/shared/test_share.py \
 	tests/storage/commit/test_opening_and_closing.py tests/storage/segments/test_disk_files.py \

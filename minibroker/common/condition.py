@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from operator import call
 
 from .interrupts import uninterruptible
+from .real_time import monotonic
+
+WINDOWS_SLICE = 0.05
+"""Seconds between checks for signals on Windows, where a signal does not end a wait for a lock."""
 
 
 class Condition(threading.Condition):
@@ -30,6 +36,8 @@ class Condition(threading.Condition):
         saved: list[object] = []
         try:
             self._release_for(waiter, saved)
+            if sys.platform == "win32" and threading.get_ident() == threading.main_thread().ident:
+                return _acquire_in_slices(waiter, inf if timeout is None else timeout)
             return waiter.acquire(True, -1 if timeout is None else max(timeout, 0))
         finally:
             if saved:
@@ -41,3 +49,12 @@ class Condition(threading.Condition):
     def _release_for(self, waiter: threading.Lock, saved: list[object]) -> None:
         self._waiters.append(waiter)
         saved += map(call, [self._release_save])  # stored before any exception can arrive
+
+
+def _acquire_in_slices(lock: threading.Lock, timeout: float) -> bool:
+    deadline = monotonic() + timeout
+    while timeout > WINDOWS_SLICE:
+        if lock.acquire(True, WINDOWS_SLICE):
+            return True
+        timeout = deadline - monotonic()
+    return lock.acquire(True, max(timeout, 0))

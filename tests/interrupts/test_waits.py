@@ -1,5 +1,6 @@
 """A call that waits is interrupted at once, and the program can continue."""
 
+import _thread
 import signal
 import sys
 import threading
@@ -17,10 +18,10 @@ from minibroker_client import Connection, Consumer, Producer, Queue
 from minibroker_client.common import eventloop
 from minibroker_client.mixins import ConsumerMixin
 
+from ..support.platforms import WINDOWS
 from .brokers import counts, fill
 from .sweep import ERRORS, handling
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="a signal does not end a wait")
 LONG = 20
 MEMORY = 1 << 20
 WAITS = {}
@@ -35,13 +36,13 @@ def waits(function):
 def signal_once_waiting():
     """Send SIGINT from another thread when the main thread waits for a condition."""
     main, done = threading.main_thread().ident, threading.Event()
+    send = _thread.interrupt_main if WINDOWS else partial(signal.pthread_kill, main)
 
     def watch():
         while not done.wait(0.001):
-            if sys._current_frames()[main].f_code is Condition.wait.__code__:
-                signal.pthread_kill(
-                    main, signal.SIGINT
-                )  # repeated, in case it just missed the wait
+            frame = sys._current_frames()[main]
+            if frame.f_globals["__name__"] == Condition.__module__:
+                send(signal.SIGINT)  # repeated, in case it just missed the wait
 
     thread = threading.Thread(target=watch)
     thread.start()
