@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import atexit
 import os
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ..clock import ManualClock
+from ..common import exits
 from ..common.failures import logger
 from ..common.file_urls import data_directory
 from ..common.interrupts import uninterruptible
@@ -34,15 +34,6 @@ else:
 
 OVERDUE_AT_OPENING = 1000
 """The overdue messages that opening releases for each queue. The timer thread does the rest."""
-_exit_handlers: set[Callable[[], None]] = set()
-
-
-@atexit.register
-def _run_exit_handlers() -> None:
-    # Registered with `Broker` and not with storage, which is imported later, so that it runs after
-    # the program's own exit handlers. They may still use a data directory, or open one.
-    for handler in _exit_handlers:
-        handler()
 
 
 class DirectoryOperations(BrokerBase):
@@ -53,7 +44,6 @@ class DirectoryOperations(BrokerBase):
         data: str | bytes | os.PathLike[str] | filesystem.FileSystem,
         options: commit.DurabilityOptions,
     ) -> None:
-        _exit_handlers.add(commit.close_all)
         try:
             self._recover(data, options)
             with self._lock:
@@ -80,6 +70,10 @@ class DirectoryOperations(BrokerBase):
         try:
             if not is_manual:
                 durability.committer.start()
+        except RuntimeError as error:
+            if not exits.forbids_threads(error):
+                raise
+            durability.committer.stop()  # The callers commit instead.
         finally:
             self._durability = durability  # From now on the timer thread commits, too.
 

@@ -32,10 +32,10 @@ with Connection(sys.argv[1]) as connection:
 PROGRAMS = {
     "Broker": (
         "from minibroker import Broker; Broker().add_vhost('other')",
-        121,
+        124,
         NETWORK | {"minibroker.storage", "minibroker_client"},
     ),
-    "memory": (PUT, 202, NETWORK | {"minibroker.storage"}),
+    "memory": (PUT, 203, NETWORK | {"minibroker.storage"}),
     "file": (PUT, 245, NETWORK),
     "amqp": (PUT, 124, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }

@@ -7,7 +7,6 @@ forked child starts its own.
 
 from __future__ import annotations
 
-import atexit
 import logging
 import os
 import sys
@@ -17,6 +16,7 @@ import weakref
 from contextlib import suppress
 from typing import Protocol
 
+from minibroker.common import exits
 from minibroker.common.real_time import monotonic
 
 logger = logging.getLogger(__name__)
@@ -68,7 +68,11 @@ class BackgroundThread:
                 self._thread = threading.Thread(
                     target=self._run, name="minibroker-background", daemon=True
                 )
-                self._thread.start()
+                try:
+                    self._thread.start()
+                except RuntimeError as error:
+                    if not exits.forbids_threads(error):  # otherwise `flush_at_exit` follows soon
+                        raise
         self._register_multiprocessing_finalizer()
         self.wake()
 
@@ -145,4 +149,4 @@ def _held_lock() -> threading.Lock:
 background = BackgroundThread()
 if hasattr(os, "register_at_fork"):  # not on platforms without fork
     os.register_at_fork(after_in_child=background.forked)
-atexit.register(background.flush_at_exit)
+exits.at_exit(exits.CONNECTIONS, background.flush_at_exit)

@@ -7,7 +7,7 @@ is the background thread that runs both, and `Committer` decides which thread co
 
 from __future__ import annotations
 
-from .durability import Durability, close_all
+from .durability import Durability
 from .options import DiskLimits, DurabilityOptions
 
-__all__ = ["DiskLimits", "Durability", "DurabilityOptions", "close_all"]
+__all__ = ["DiskLimits", "Durability", "DurabilityOptions"]

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any, cast
 
+from ...common import exits
 from ...common.interrupts import uninterruptible
 from ...errors import InternalError, LogError
 from ...jobs.names import OTHER
@@ -279,7 +280,8 @@ class Durability:
             compactor.dropper.log_drops()
         writer.space.close()
         if isinstance(error, DirectoryGone):  # Tests often delete their directory before closing.
-            logger.warning("the data directory was closed without saving: %s", error)
+            if not exits.has_exited:  # `TemporaryDirectory` deletes it before our clean-up.
+                logger.warning("the data directory was closed without saving: %s", error)
         elif error is not None:
             raise LogError(
                 f"the latest changes could not be written: {error}; confirmed messages are "
@@ -328,7 +330,14 @@ def close_all() -> None:
             each.clock.model.on_error("closing a data directory at exit", error)
 
 
+exits.at_exit(exits.STORAGE, close_all)
 _finalizers: list[Any] = []
+
+
+def _close_in_child() -> None:
+    # The main process also runs these finalizers, from an `atexit` function that is not the last.
+    if not (exits.is_registered and exits.is_exiting()):
+        close_all()
 
 
 def _register_child_finalizers() -> None:
@@ -340,4 +349,6 @@ def _register_child_finalizers() -> None:
     if any(each.still_active() for each in _finalizers):
         return
     utils = (sys.modules.get(f"{package}.util") for package in ("multiprocessing", "billiard"))
-    _finalizers[:] = [util.Finalize(None, close_all, exitpriority=0) for util in utils if util]
+    _finalizers[:] = [
+        util.Finalize(None, _close_in_child, exitpriority=0) for util in utils if util
+    ]

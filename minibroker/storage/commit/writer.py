@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
+from ...common import exits
 from ...common.condition import Condition
 from ...common.failures import Outage, describe_error
 from ...common.real_time import monotonic
@@ -29,6 +30,7 @@ from ...model.commits import Commit
 from ...model.flow_control import DISK, LOG_BEHIND
 from ..journal.journal import Batch, Journal
 from ..journal.stores import BaseStore
+from ..segments.locked import DirectoryGone
 from ..segments.log import Log
 from ..segments.reserve import DISK_FULL_ERRNOS
 from ..segments.segment import Segment
@@ -274,6 +276,8 @@ class LogWriter:
             if raised_by_signal_handler(error):
                 raise
             self.abort(error)
+        if exits.has_exited and isinstance(self.error, DirectoryGone):
+            return  # `TemporaryDirectory` deletes it before our clean-up.
         if self.error is not None:
             self.outage.begin(self.error)
         elif self.space.shortage is not None:
