@@ -3,110 +3,223 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
 import threading
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 from weakref import finalize
 
+from . import exits, threads
 from .green import new_queue
-from .real_time import new_event_loop
+from .real_time import call_soon_unless_closed, new_event_loop
 
 T = TypeVar("T")
+CleanUp: TypeAlias = Callable[[], Awaitable[None]]
+CLOSE_TIMEOUT = 5.0
+"""Seconds that `close` waits for the cancelled tasks."""
 EXIT_TIMEOUT = 2.0
-"""Seconds that the exit of the interpreter waits for the cancelled tasks."""
+"""Seconds that the exit of the interpreter waits for a loop to end."""
+TOO_LATE = (
+    "cannot reach the broker, because Python is stopping all background threads for the exit. "
+    "Make this call earlier, for example from an `atexit` function"
+)
+FROM_OWN_THREAD = (
+    "cannot call a client from its own background thread. In a logging handler, filter out the "
+    "records of the loggers `minibroker`, `minibroker_client` and `asyncio`"
+)
+_asyncio_logger = logging.getLogger("asyncio")  # only once: an interrupt here leaks a global lock
 
 
 class LoopEndedError(Exception):
     """The event loop was closed, or its thread exists only in the parent of this forked process."""
 
 
-class LoopThread:
-    """An event loop that runs until this object is closed or garbage-collected. Thread-safe."""
+@dataclass(slots=True)
+class _Call(Generic[T]):
+    coroutine: Coroutine[Any, Any, T]
+    claim: threading.Lock
+    """Taken for good by the loop, which starts the coroutine, or by the caller after a stop."""
+    done: SimpleQueue[asyncio.Task[T] | None]
+    """Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state."""
+    task: asyncio.Task[T] | None = None
 
-    def __init__(self, name: str, owner: object = None) -> None:
-        """Start the thread. It keeps the `owner` of its tasks alive until they have cleaned up."""
-        loop = new_event_loop()
-        self._loop = loop
-        self._lock = threading.RLock()  # a signal handler may call in while its thread holds it
-        stopped: asyncio.Future[None] = loop.create_future()
-        self._thread = threading.Thread(target=_run, args=(stopped, owner), name=name, daemon=True)
-        self._thread.start()
+    def cancel(self) -> None:
+        if self.task is None:
+            self.coroutine.close()
+        else:
+            self.task.cancel()
+
+
+class LoopThread:
+    """An event loop that runs until it is closed or garbage-collected, or until the exit.
+
+    Thread-safe. A signal handler may raise at any point of a method, so callers hold no lock: on
+    Python 3.14, its exception can leak one even from a `with` statement.
+    """
+
+    def __init__(self, name: str, clean_up: CleanUp | None = None) -> None:
+        """Start the thread. When it is stopped, it awaits `clean_up` and then cancels its tasks."""
+        if exits.has_exited:
+            raise RuntimeError(TOO_LATE)
+        self._runner = runner = _Runner(name, clean_up)
         # The thread has no reference to this object, so that it can be garbage-collected.
-        self._end = finalize(self, _stop, stopped, self._thread)
+        finalize(self, runner.stop).atexit = False
+        runner.start()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the loop rejects calls. It may still be cleaning up."""
+        return self._runner.is_stopped
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
-        # Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state.
-        done: SimpleQueue[asyncio.Task[T]] = new_queue()
-        tasks: list[asyncio.Task[T]] = []
+        runner = self._runner
+        if runner.thread.ident == threading.get_ident() and runner.is_running():
+            coroutine.close()
+            raise RuntimeError(FROM_OWN_THREAD)
+        call: _Call[T] = _Call(coroutine, threading.Lock(), new_queue())
         try:
-            with self._lock:
-                if self._is_running():
-                    with suppress(RuntimeError):  # a signal handler has just called `close`
-                        self._loop.call_soon_threadsafe(_start_task, coroutine, done, tasks)
-                if not self._is_running() and not tasks:
-                    coroutine.close()
-                    raise LoopEndedError("the connection is closed")
-            task = done.get()
+            if is_running := runner.is_running():
+                if runner.is_threadless:
+                    with runner.turn:
+                        return runner.loop.run_until_complete(coroutine)
+                call_soon_unless_closed(runner.loop, runner.start_task, call)
+            is_too_late = (runner.is_stopped or not is_running) and call.claim.acquire(False)
+            task = None if is_too_late else call.done.get()
         except BaseException:
             # The interrupt can come anywhere above. Only the loop can see if the task has started.
-            if self._end.alive:
-                self._loop.call_soon_threadsafe(_cancel, tasks)
+            if runner.is_running():
+                call_soon_unless_closed(runner.loop, call.cancel)
             raise
+        if task is None:
+            coroutine.close()
+            raise LoopEndedError("the connection is closed")
         if task.cancelled():
             raise LoopEndedError("the connection was closed during the call")
         return task.result()
 
-    def _is_running(self) -> bool:
-        return self._end.alive and self._thread.is_alive()
-
     def stop(self) -> None:
-        """Stop the loop and cancel its tasks, without waiting."""
-        with self._lock:
-            self._end()
+        """Make the loop clean up and end, without waiting. Idempotent."""
+        self._runner.stop()
 
     def close(self) -> None:
-        """Stop the loop, cancel its tasks, and wait for the thread to end."""
-        self.stop()
-        self._thread.join(5)
+        """Stop the loop, and wait for its clean-up and its thread. Idempotent."""
+        runner = self._runner
+        runner.stop()
+        if runner.pid == os.getpid() and not exits.has_exited:
+            if not runner.is_threadless:
+                runner.cleaned_up.wait()
+            runner.join(CLOSE_TIMEOUT)
 
 
-def _start_task(
-    coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]
-) -> None:
-    task = asyncio.ensure_future(coroutine)
-    tasks.append(task)
-    task.add_done_callback(done.put)
+class _Runner:
+    """The part of a `LoopThread` that its thread keeps alive."""
+
+    def __init__(self, name: str, clean_up: CleanUp | None) -> None:
+        self.loop, self.pid = _new_loop(), os.getpid()
+        self.is_stopped = False
+        self.is_threadless = False
+        """Whether the callers take turns to run the loop, because the exit forbids new threads."""
+        self.turn = threading.RLock()
+        self.cleaned_up = threads.Latch()
+        self._clean_up, self._stop_requested = clean_up, asyncio.Event()
+        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
+
+    def is_running(self) -> bool:
+        return not self.is_stopped and self.pid == os.getpid()
+
+    def start(self) -> None:
+        try:
+            threads.start(self.thread)
+        except RuntimeError as error:
+            if not exits.forbids_threads(error):
+                raise
+            self.is_threadless = True
+            _runners.add(self)
+        finally:
+            if self.thread.ident is None and not self.is_threadless:
+                self.loop.close()
+
+    def stop(self) -> None:
+        if self.pid != os.getpid():
+            return
+        try:
+            self.is_stopped = True
+            call_soon_unless_closed(self.loop, self._stop_requested.set)
+        except BaseException:  # an interrupt must not leave the loop running
+            call_soon_unless_closed(self.loop, self._stop_requested.set)
+            raise
+
+    def join(self, timeout: float) -> None:
+        if not self.is_threadless:
+            self.thread.join(timeout)
+            return
+        with self.turn:
+            if not self.loop.is_closed():
+                self._run()
+
+    def start_task(self, call: _Call[Any]) -> None:
+        if self.is_stopped or not call.claim.acquire(False):
+            call.done.put(None)
+        else:
+            call.task = asyncio.ensure_future(call.coroutine)
+            call.task.add_done_callback(call.done.put)
+
+    def _run(self) -> None:
+        _runners.add(self)
+        try:
+            # Under gevent and eventlet, `run_forever` or `set_event_loop` would expose the loop to
+            # every greenlet, and Django rejects database queries while a loop is running.
+            self.loop.run_until_complete(self._serve())
+            self.loop.close()
+        finally:
+            self.is_stopped = True
+            self.cleaned_up.set()
+            _runners.discard(self)
+
+    async def _serve(self) -> None:
+        await self._stop_requested.wait()
+        if self._clean_up is not None:
+            await self._clean_up()
+        self.cleaned_up.set()
+        tasks = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _cancel(tasks: list[asyncio.Task[Any]]) -> None:
-    for task in tasks:
-        task.cancel()
+def _new_loop() -> asyncio.AbstractEventLoop:
+    # asyncio logs its choice of a selector, which would re-enter a logging handler that sends jobs.
+    def is_other_record(record: logging.LogRecord) -> bool:
+        return not str(record.msg).startswith(("Using selector", "Using proactor"))
+
+    _asyncio_logger.addFilter(is_other_record)
+    try:
+        loop = new_event_loop()
+    finally:
+        _asyncio_logger.removeFilter(is_other_record)
+    # The default executor, which looks up host names, rejects calls once the main thread has ended.
+    loop.run_in_executor = lambda _, function, *args: in_thread(partial(function, *args))  # type: ignore[method-assign]  # see above
+    return loop
 
 
-def _run(stopped: asyncio.Future[None], _owner: object) -> None:
-    # Under gevent and eventlet, `run_forever` or `set_event_loop` would expose the loop to every
-    # greenlet, and Django rejects database queries while a loop is running.
-    loop = stopped.get_loop()
-    loop.run_until_complete(stopped)
-    tasks = asyncio.all_tasks(loop)
-    for task in tasks:
-        task.cancel()
-    loop.run_until_complete(_wait_for(tasks))  # even without tasks: their callbacks may be pending
-    loop.close()
+def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
+    """Call a function in a new thread. Unlike `asyncio.to_thread`, this works during the exit."""
+    return asyncio.wrap_future(threads.submit("minibroker-to-thread", function))
 
 
-async def _wait_for(tasks: set[asyncio.Task[Any]]) -> None:
-    await asyncio.gather(*tasks, return_exceptions=True)
+def _end_all() -> None:
+    for runner in list(_runners):
+        if runner.pid == os.getpid():
+            runner.stop()
+            runner.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
+        if not runner.loop.is_closed():  # the tasks are destroyed unfinished
+            runner.loop.set_exception_handler(lambda *_: None)
 
 
-def _stop(stopped: asyncio.Future[None], thread: threading.Thread) -> None:
-    loop = stopped.get_loop()
-    if not loop.is_closed():
-        loop.call_soon_threadsafe(stopped.set_result, None)
-    if not threading.main_thread().is_alive() and thread is not threading.current_thread():
-        thread.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
-        if thread.is_alive():  # a server does not answer, so the tasks are destroyed unfinished
-            loop.set_exception_handler(lambda *_: None)
+_runners: set[_Runner] = set()
+exits.at_exit(exits.EVENT_LOOPS, _end_all)

@@ -65,4 +65,26 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     with _signal_wakeup_preserved():
         loop = GreenLoop() if patches_threads() else asyncio.new_event_loop()
     loop.time = monotonic  # type: ignore[method-assign]  # the clock of the loop's timers
+    if hasattr(loop, "_csock"):  # uvloop has none
+        vars(loop)["_write_to_self"] = partial(_wake_up, vars(loop)["_csock"].send)
     return loop
+
+
+def _wake_up(send: Callable[[bytes], int]) -> None:
+    """Wake a loop as asyncio does, but without swallowing a signal handler's `TimeoutError`."""
+    try:
+        send(b"\0")
+    except OSError as error:
+        if error.errno is None:  # otherwise the socket is full or closed
+            raise
+
+
+def call_soon_unless_closed(
+    loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object
+) -> None:
+    """Schedule a callback from any thread. A closed loop is not an error."""
+    try:
+        loop.call_soon_threadsafe(callback, *args)
+    except RuntimeError:
+        if not loop.is_closed():
+            raise

@@ -11,11 +11,14 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from ..common import exits
 from ..common.directory_options import DirectoryOptions
+from ..common.threads import submit
 from ..errors import LogError
 from . import handshake
 from .isolation import broker_environment, library_path
@@ -66,9 +69,7 @@ class Launch:
         except OSError as error:
             raise LogError(f"cannot start the broker process for {directory}: {error}") from error
         self._ended = threading.Event()
-        threading.Thread(
-            target=self._supervise, args=(job,), name="minibroker-launch", daemon=True
-        ).start()
+        submit("minibroker-launch", partial(self._supervise, job))
 
     def _supervise(self, job: dict[str, Any]) -> None:
         # Reading stops at the report, not at the end of the output: a child that this process forks
@@ -84,7 +85,9 @@ class Launch:
                 if line.startswith(b'{"'):
                     self._ended.set()
                     break
-        process.wait()
+        # On Windows, this is the broker itself, which stays until its clients have left.
+        if not (exits.is_exiting() and self._ended.is_set()):
+            process.wait()
         self._ended.set()
 
     def wait(self, timeout: float) -> bool:

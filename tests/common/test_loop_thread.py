@@ -100,3 +100,13 @@ def test_a_garbage_collected_loop_ends_its_thread() -> None:
     gc.collect()
     thread.join(10)
     assert not thread.is_alive()
+
+
+def test_a_call_from_the_loops_own_thread_raises_instead_of_hanging() -> None:
+    async def call_again() -> int:
+        return looping.call(ident())
+
+    looping = LoopThread("test-loop")
+    with pytest.raises(RuntimeError, match="its own background thread"):
+        looping.call(call_again())
+    looping.close()

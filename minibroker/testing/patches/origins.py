@@ -18,6 +18,7 @@ from functools import partial, wraps
 from types import FrameType
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from ...common import threads
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from .installer import Function, Patch, install, release, uvloop_class
 
@@ -239,6 +240,7 @@ def track_origins(holder: object) -> None:
     """Make new threads and tasks inherit their origin, until `holder` is released."""
     patches: list[Patch] = [
         (threading.Thread, "start", _wrap_start),
+        (threads, "start", _wrap_safe_start),
         (ThreadPoolExecutor, "submit", _wrap_submit),
         (asyncio, "run_coroutine_threadsafe", _wrap_run_coroutine),
     ]
@@ -275,6 +277,14 @@ def _wrap_start(real: Function) -> Function:
             handoffs = _handoffs_of(origin, is_direct=True)  # a pool's own threads must start
             _run_for(self, self.run if handoffs is None else handoffs.of_function(self.run), origin)
         real(self)
+
+    return start
+
+
+def _wrap_safe_start(real: Function) -> Function:
+    @wraps(real)
+    def start(thread: threading.Thread) -> None:
+        thread.start()  # the helper thread would hide the origin
 
     return start
 

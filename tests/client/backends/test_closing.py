@@ -193,6 +193,24 @@ assert channel._transport.get("q") is not None
     assert fetched.delivery.redelivered
 
 
+@pytest.mark.integration
+def test_a_job_client_can_connect_during_the_exit(tmp_path: Path) -> None:
+    url = f"{howto_driver()}:///{tmp_path}/queues.db"
+    program = """
+import atexit, sys
+from minibroker_client import JobClient
+from tests.client.backends.namespaces import howto_driver
+howto_driver()
+atexit.register(JobClient(sys.argv[1]).send, "q", 7)
+"""
+    subprocess.run(
+        [sys.executable, "-c", program, url], cwd=Path(__file__).parents[3],
+        env={**os.environ, "PYTHONPATH": "client"}, timeout=60, check=True,
+    )  # fmt: skip
+    with Connection(url) as connection:
+        assert connection.channel().get("q").payload == 7
+
+
 def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     backend = FakeBackend()
     drivers = [FakeDriver(backend) for _ in range(3)]

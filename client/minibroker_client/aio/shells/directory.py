@@ -8,9 +8,11 @@ from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
-from threading import Thread
 from typing import TYPE_CHECKING, Any, cast
+
+from minibroker.common.threads import submit
 
 from ... import exceptions
 from ...network.dialling import dial_directory
@@ -73,9 +75,7 @@ class _Stored:
 class _DirectoryShell(SocketShell):
     async def _connect_socket(self, address: Address, default_port: int, tls: bool) -> None:
         # The loop's executor would delay `asyncio.run` until a stopped broker has timed out.
-        dialling: Future[socket.socket] = Future()
-        dialling.set_running_or_notify_cancel()
-        Thread(target=_dial, args=(address, dialling), name="minibroker-dial", daemon=True).start()
+        dialling = submit("minibroker-dial", partial(dial_directory, address))
         try:
             sock = await asyncio.wrap_future(dialling)
         except asyncio.CancelledError:
@@ -96,13 +96,6 @@ class _DirectoryShell(SocketShell):
 
     def settled(self, channel: ProtocolChannel) -> Awaitable[None]:
         return _Stored(cast("DirectoryChannel", channel))
-
-
-def _dial(address: Address, result: Future[socket.socket]) -> None:
-    try:
-        result.set_result(dial_directory(address))
-    except Exception as error:  # noqa: BLE001 -- raised by the task that awaits the result
-        result.set_exception(error)
 
 
 def _close_result(dialling: Future[socket.socket]) -> None:

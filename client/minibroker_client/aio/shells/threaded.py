@@ -10,11 +10,13 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent import futures
+from concurrent.futures import Executor, Future
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from minibroker.common.threads import submit
 from minibroker.wire.amqp import spec
 
 from ...backends.core.deadlines import NO_RESPONSE
@@ -179,7 +181,7 @@ class ThreadedShell(AsyncShell[ThreadedChannel]):
     def __init__(
         self,
         inner: BackendTransportConnection,
-        thread: ThreadPoolExecutor,
+        thread: Executor,
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
     ) -> None:
@@ -207,8 +209,12 @@ class ThreadedShell(AsyncShell[ThreadedChannel]):
         on_lost: Callable[[], None],
     ) -> ThreadedShell:
         """Connect on a new thread. Raises the errors of the transport's `connect`."""
-        thread = ThreadPoolExecutor(1, "minibroker-calls")
-        connecting = thread.submit(transport.connect, address)
+        try:
+            thread: Executor = futures.ThreadPoolExecutor(1, "minibroker-calls")
+            connecting = thread.submit(transport.connect, address)
+        except RuntimeError:  # during the exit, Python neither imports nor runs a thread pool
+            thread = Executor()  # it rejects all calls, so `CallQueue` makes them itself
+            connecting = submit("minibroker-calls", partial(transport.connect, address))
         try:
             return cls(await asyncio.wrap_future(connecting), thread, on_event, on_lost)
         except BaseException:
