@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, cast
 
 from minibroker.common.real_time import drain_timeout, monotonic
@@ -221,6 +222,15 @@ class SocketConnection(ConnectionExtras):
             f"the connection to {self._url} was aborted"
         )
         self._wire.interrupt()
+
+    def release_leaked_locks(self) -> None:
+        """Release the locks that an interrupt has leaked from a `with`, as it can on Python 3.14.
+
+        The calling thread must not be inside another call on this connection.
+        """
+        for lock in self.guard, self._dispatch_lock:
+            with suppress(RuntimeError):  # this thread does not hold it
+                lock.release()
 
     def idle_wait(self) -> tuple[int, float]:
         """Return the descriptor to wait on, and the seconds until `drain` is due without input."""

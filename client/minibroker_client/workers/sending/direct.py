@@ -56,7 +56,8 @@ class DirectSender(ABC, Generic[ConnectionT]):
     def __init__(self, connection: ConnectionT) -> None:
         self._connection = connection
         self._returned: list[Returned] = []
-        self._turn = threading.Lock()
+        self._turns: list[object] = []
+        """The first item's owner may send. An interrupt could leak a non-blocking lock."""
         try:
             self._channel = self._open_channel(REPLY_GRACE)
         except BaseException:
@@ -74,9 +75,13 @@ class DirectSender(ABC, Generic[ConnectionT]):
         timeout = min(inf if outgoing.timeout is None else outgoing.timeout, threading.TIMEOUT_MAX)
         tracer = trace_hooks.tracer
         publish = self._publish if tracer is None else partial(self._publish_traced, tracer)
-        if self._connection.closed or not self._turn.acquire(False):
-            return False  # the loop lets concurrent sends share a sync
+        if self._connection.closed:
+            return False
+        turn = object()
         try:
+            self._turns.append(turn)
+            if self._turns[0] is not turn:
+                return False  # the loop lets concurrent sends share a sync
             return self._send(publish, outgoing.queue, message, timeout)
         except LEFT_TO_THE_LOOP as error:
             if raised_by_signal_handler(error):
@@ -88,7 +93,7 @@ class DirectSender(ABC, Generic[ConnectionT]):
                 f"{timeout:g} seconds: {self._timeout_reason()}"
             ) from None
         finally:
-            self._turn.release()
+            self._turns.remove(turn)
 
     def _publish_traced(
         self, tracer: Tracer, queue: str, message: JobMessage, timeout: float
@@ -139,6 +144,9 @@ class SocketSender(DirectSender["SocketConnection"]):
             return publish(queue, message, timeout)
         except PublisherBlocked:  # it has waited for the whole timeout
             raise TimeoutError from None
+        except BaseException:
+            self._connection.release_leaked_locks()
+            raise
         finally:
             if self._connection.closed:  # `close` has left this to the caller
                 self._connection.close()
@@ -152,7 +160,8 @@ class SocketSender(DirectSender["SocketConnection"]):
 
     def close(self) -> None:
         """Disconnect without waiting for the broker, which would block the event loop."""
-        if self._turn.acquire(False):
+        self._turns.append(turn := object())
+        if self._turns[0] is turn:
             self._connection.close(timeout=0)
         else:  # a send that a signal handler has interrupted holds the connection's locks
             self._connection.abort()

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 from minibroker.common.file_urls import absolute_file_url
+from minibroker.common.signals import suppress_errors
 
 from ...settings.parameters import destinations
 from ..sessions import Url
@@ -31,6 +31,6 @@ class PinnedUrl:
 
 def _with_absolute_paths(url: Url) -> Url:
     if isinstance(url, str | Sequence):
-        with suppress(OSError, TypeError, ValueError):  # connecting reports the error
+        with suppress_errors(OSError, TypeError, ValueError):  # connecting reports the error
             return [absolute_file_url(each) for each in destinations(url)[0]] or url
     return url
