@@ -17,6 +17,7 @@ from math import inf
 
 from .forks import on_fork
 from .real_time import monotonic
+from .signals import suppress_errors
 
 POLL_INTERVAL = 0.05
 """Seconds per wait if signals cannot end it, because an event loop has the wake-up descriptor."""
@@ -46,7 +47,7 @@ class StopFlag:
         self._is_set = True
         if self._writer is None:  # spares the lock, which code interrupted by a signal may hold
             return
-        with self._lock, suppress(OSError):
+        with self._lock, suppress_errors(OSError):
             if self._writer is not None:
                 self._writer.send(b"\0")
 
@@ -60,14 +61,14 @@ class StopFlag:
         with ExitStack() as stack:
             reader = None
             if timeout > POLL_INTERVAL:
-                with suppress(OSError):  # no descriptor is left
+                with suppress_errors(OSError):  # no descriptor is left
                     reader = stack.enter_context(self._wakeups())
             while not self._is_set and (left := end - monotonic()) > 0:
                 if reader is None or self._writer is None:
                     time.sleep(min(left, POLL_INTERVAL))
                     continue
                 reader.settimeout(min(left, MAX_WAIT))
-                with suppress(TimeoutError):
+                with suppress_errors(TimeoutError):
                     reader.recv(1, socket.MSG_PEEK)
                     if self._writer is not None:  # a greenlet also continues in a forked child
                         reader.recv(64)

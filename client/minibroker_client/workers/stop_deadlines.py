@@ -12,7 +12,7 @@ from contextlib import suppress
 from traceback import walk_stack
 from typing import Protocol
 
-from minibroker.common.real_time import monotonic
+from minibroker.common.real_time import call_soon_unless_closed, monotonic
 
 from .common import POLL_INTERVAL, logger
 
@@ -60,8 +60,7 @@ class StopWatcher:
             self._record_progress()
             return False
         if not self.run.finished:  # a responsive loop enforces its own time limits
-            with suppress(RuntimeError):  # the loop is closed
-                self.run.loop.call_soon_threadsafe(self._record_progress)
+            call_soon_unless_closed(self.run.loop, self._record_progress)
         return monotonic() > self._last_progress + (CLEANUP_GRACE if self.run.finished else GRACE)
 
     def is_pending(self) -> bool:
