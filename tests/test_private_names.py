@@ -52,6 +52,7 @@ IN_MODULES = {
     "celery._state": "_get_active_apps get_current_worker_task",
     "freezegun.api": "real_monotonic",
     "json.encoder": "c_make_encoder",
+    "opentelemetry.context": "_SUPPRESS_INSTRUMENTATION_KEY",
     "selectors": "SelectSelector._select",
     "ssl": "_ssl._test_decode_cert",
     "sys": "_current_frames _getframe",
