@@ -31,7 +31,7 @@ FROM_OWN_THREAD = (
     "cannot call a client from its own background thread. In a logging handler, filter out the "
     "records of the loggers `minibroker`, `minibroker_client` and `asyncio`"
 )
-_asyncio_logger = logging.getLogger("asyncio")  # only once: an interrupt here leaks a global lock
+_asyncio_logger = logging.getLogger("asyncio")
 
 
 class LoopEndedError(Exception):
@@ -120,7 +120,8 @@ class _Runner:
     """The part of a `LoopThread` that its thread keeps alive."""
 
     def __init__(self, name: str, clean_up: CleanUp | None) -> None:
-        self.loop, self.pid = _new_loop(), os.getpid()
+        # asyncio imports and logs here, so an interrupt could leak a global lock.
+        self.loop, self.pid = threads.call("minibroker-setup", _new_loop), os.getpid()
         self.is_stopped = False
         self.is_threadless = False
         """Whether the callers take turns to run the loop, because the exit forbids new threads."""

@@ -66,7 +66,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         loop = GreenLoop() if patches_threads() else asyncio.new_event_loop()
     loop.time = monotonic  # type: ignore[method-assign]  # the clock of the loop's timers
     if hasattr(loop, "_csock"):  # uvloop has none
-        vars(loop)["_write_to_self"] = partial(_wake_up, vars(loop)["_csock"].send)
+        loop._write_to_self = partial(_wake_up, loop._csock.send)  # type: ignore[attr-defined]  # private
     return loop
 
 

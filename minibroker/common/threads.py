@@ -73,6 +73,30 @@ def start(thread: threading.Thread) -> None:
         raise errors.pop()
 
 
+def call(name: str, function: Callable[[], T]) -> T:
+    """Call a function in a new thread, where no signal handler interrupts it, and wait for it."""
+    results: list[T] = []
+    errors: list[Exception] = []
+
+    def run() -> None:
+        try:
+            results.append(function())
+        except Exception as error:  # noqa: BLE001 -- raised by the caller
+            errors.append(error)
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    try:
+        start(thread)
+    except RuntimeError as error:
+        if not exits.forbids_threads(error):
+            raise
+        return function()
+    thread.join()
+    if errors:
+        raise errors.pop()
+    return results[0]
+
+
 def submit(name: str, function: Callable[[], T]) -> Future[T]:
     """Call a function in a new daemon thread, or in this one if the exit forbids new threads.
 

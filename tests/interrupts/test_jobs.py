@@ -3,6 +3,7 @@
 import gc
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 from contextlib import closing, contextmanager
@@ -15,14 +16,14 @@ from minibroker.common.stop_flag import StopFlag
 from minibroker_client import JobClient, Worker
 
 from ..support.platforms import requires
+from ..support.servers.serve import environment
 from ..support.waiting import TIMEOUT, wait_until
 from .sweep import sweep
 
-# An interrupt can orphan a new coroutine, socket or event loop before any variable refers to it.
+# An interrupt can orphan a new coroutine or event loop before any variable refers to it.
 pytestmark = pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited",
     "ignore::ResourceWarning",
-    "ignore:.*(BaseEventLoop|ChildWatcher).__del__:pytest.PytestUnraisableExceptionWarning",
 )
 THREADS = "minibroker-rpc", "minibroker-send", "minibroker-worker"
 
@@ -95,6 +96,29 @@ def test_call_happens_once_or_not_at_all(name, kind, tmp_path, limit):
         return found
 
     sweep(trial, limit, within="minibroker")
+
+
+FIRST_CALLS = """
+import sys, threading
+from minibroker_client import JobClient, Worker
+def report(event, arguments):
+    if event == "import" and threading.current_thread() is threading.main_thread():
+        print(arguments[0])
+sys.addaudithook(report)
+with JobClient(sys.argv[1]) as client:
+    client.send("a", {"id": 1})
+    worker = Worker(sys.argv[1])
+    worker.handler("a")(str)
+    with worker:
+        client.call("a", {"id": 2})
+"""
+
+
+@pytest.mark.integration
+def test_first_calls_import_nothing_where_an_interrupt_could_leak_the_import_lock(tmp_path):
+    with new_broker("server", tmp_path) as url:
+        command = [sys.executable, "-c", FIRST_CALLS, url]
+        assert not subprocess.check_output(command, env=environment(), timeout=TIMEOUT)
 
 
 def test_send_to_a_shared_directory_happens_once_or_not_at_all(short_tmp_path, limit):
