@@ -11,7 +11,7 @@ import atexit
 import threading
 from collections.abc import Callable
 
-CONNECTIONS, EVENT_LOOPS, STORAGE = range(3)
+CLIENTS, CONNECTIONS, EVENT_LOOPS, STORAGE = range(4)
 """The stages of the clean-up, in order."""
 _handlers: dict[Callable[[], None], int] = {}
 is_registered = True

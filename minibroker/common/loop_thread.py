@@ -127,7 +127,7 @@ class _Runner:
         """Whether the callers take turns to run the loop, because the exit forbids new threads."""
         self.turn = threading.RLock()
         self.cleaned_up = threads.Latch()
-        self._clean_up, self._stop_requested = clean_up, asyncio.Event()
+        self.clean_up, self._stop_requested = clean_up, asyncio.Event()
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def is_running(self) -> bool:
@@ -184,8 +184,8 @@ class _Runner:
 
     async def _serve(self) -> None:
         await self._stop_requested.wait()
-        if self._clean_up is not None:
-            await self._clean_up()
+        if self.clean_up is not None:
+            await self.clean_up()
         self.cleaned_up.set()
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
         for task in tasks:
@@ -213,8 +213,10 @@ def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
     return asyncio.wrap_future(threads.submit("minibroker-to-thread", function))
 
 
-def _end_all() -> None:
+def _end_all(with_clean_up: bool) -> None:
     for runner in list(_runners):
+        if (runner.clean_up is not None) != with_clean_up:
+            continue
         if runner.pid == os.getpid():
             runner.stop()
             runner.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
@@ -223,4 +225,6 @@ def _end_all() -> None:
 
 
 _runners: set[_Runner] = set()
-exits.at_exit(exits.EVENT_LOOPS, _end_all)
+# A job client's clean-up uses its connections, and closing one of those may use its driver's loop.
+exits.at_exit(exits.CLIENTS, partial(_end_all, with_clean_up=True))
+exits.at_exit(exits.EVENT_LOOPS, partial(_end_all, with_clean_up=False))
