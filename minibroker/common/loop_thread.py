@@ -43,9 +43,18 @@ class _Call(Generic[T]):
     coroutine: Coroutine[Any, Any, T]
     claim: threading.Lock
     """Taken for good by the loop, which starts the coroutine, or by the caller after a stop."""
-    done: SimpleQueue[asyncio.Task[T] | None]
+    done: SimpleQueue[tuple[T] | BaseException | None]
     """Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state."""
     task: asyncio.Task[T] | None = None
+
+    def finish(self, task: asyncio.Task[T]) -> None:
+        # The caller must not free the task: Python ignores a Ctrl-C in its weakref callback.
+        self.task = None
+        if task.cancelled():
+            self.done.put(LoopEndedError("the connection was closed during the call"))
+        else:
+            error = task.exception()
+            self.done.put((task.result(),) if error is None else error)
 
     def cancel(self) -> None:
         if self.task is None:
@@ -89,18 +98,18 @@ class LoopThread:
                         return runner.loop.run_until_complete(coroutine)
                 call_soon_unless_closed(runner.loop, runner.start_task, call)
             is_too_late = (runner.is_stopped or not is_running) and call.claim.acquire(False)
-            task = None if is_too_late else call.done.get()
+            outcome = None if is_too_late else call.done.get()
         except BaseException:
             # The interrupt can come anywhere above. Only the loop can see if the task has started.
             if runner.is_running():
                 call_soon_unless_closed(runner.loop, call.cancel)
             raise
-        if task is None:
+        if outcome is None:
             coroutine.close()
             raise LoopEndedError("the connection is closed")
-        if task.cancelled():
-            raise LoopEndedError("the connection was closed during the call")
-        return task.result()
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome[0]
 
     def stop(self) -> None:
         """Make the loop clean up and end, without waiting. Idempotent."""
@@ -168,7 +177,7 @@ class _Runner:
             call.done.put(None)
         else:
             call.task = asyncio.ensure_future(call.coroutine)
-            call.task.add_done_callback(call.done.put)
+            call.task.add_done_callback(call.finish)
 
     def _run(self) -> None:
         _runners.add(self)

@@ -4,6 +4,8 @@ import asyncio
 import gc
 import signal
 import threading
+import weakref
+from contextlib import closing
 
 import pytest
 
@@ -110,3 +112,14 @@ def test_a_call_from_the_loops_own_thread_raises_instead_of_hanging() -> None:
     with pytest.raises(RuntimeError, match="its own background thread"):
         looping.call(call_again())
     looping.close()
+
+
+def test_task_is_freed_in_the_loop_because_its_callbacks_would_swallow_an_interrupt():
+    async def note_where_freed():
+        weakref.finalize(asyncio.current_task(), lambda: freed.append(threading.current_thread()))
+
+    freed = []
+    with closing(LoopThread("test")) as loop:
+        for _ in range(20):
+            loop.call(note_where_freed())
+    assert {each.name for each in freed} == {"test"}
