@@ -1,5 +1,6 @@
 """A desktop program with a worker loses and repeats no job when real signals interrupt it."""
 
+import gc
 import random
 import signal
 from collections import Counter
@@ -17,6 +18,7 @@ pytestmark = [
     pytest.mark.full,
     pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="requires interval timers"),
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),  # interrupted before that
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),  # a loop that was just being created
 ]
 SIGNALS = 10_000
 REPEAT = 10
@@ -51,6 +53,7 @@ def test_each_job_that_was_sent_runs_once(store, tmp_path, alarm):
         signal.setitimer(signal.ITIMER_REAL, 0)
         client.send("jobs", -1)
         wait_until(lambda: -1 in handled, timeout=60)
+    gc.collect()
     assert len(sent) > 100
     assert sent <= handled.keys()
     assert set(handled.values()) == {1}
