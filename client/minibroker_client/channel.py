@@ -14,9 +14,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
+from weakref import WeakValueDictionary
 
 from minibroker.common.content_types import charset_of
-from minibroker.common.interrupts import interruptible, uninterruptible_if_embedded
+from minibroker.common.interrupts import (
+    hands_over_if_embedded,
+    interruptible,
+    uninterruptible_if_embedded,
+)
 from minibroker.common.publish_roles import Handling, hand_out
 from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
@@ -79,7 +84,7 @@ class Channel:
 
     __slots__ = (
         "__weakref__",
-        "_client",
+        "_buffers", "_client",
         "_connection_lifecycle",
         "_consumers",
         "_directory_id",
@@ -117,6 +122,8 @@ class Channel:
         """
         self._in_callback = False
         """Whether a consumer's callbacks are processing a message."""
+        self._buffers: WeakValueDictionary[int, DeliveryBuffer[Any]] = WeakValueDictionary()
+        """The prefetched messages of each `SimpleQueue`, which `recover` makes stale."""
         self._window = 0
         self._connection_lifecycle = connection._engine.lifecycle
         self._lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
@@ -712,6 +719,7 @@ class Channel:
         """
         self._call(spec.BasicQos(prefetch_size, prefetch_count, global_))
 
+    @uninterruptible_if_embedded
     def recover(self, requeue: bool = True) -> None:
         """Requeue the channel's unacked messages at their original positions (`basic.recover`).
 
@@ -719,6 +727,8 @@ class Channel:
             requeue: Must be true. RabbitMQ closes the connection otherwise.
         """
         self._usable_transport.call(spec.BasicRecover(requeue))
+        for buffer in list(self._buffers.values()):
+            buffer.discard_unacked()
 
     @uninterruptible_if_embedded
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
@@ -1163,6 +1173,7 @@ class Channel:
 
     # -- closing
 
+    @uninterruptible_if_embedded
     def release(self) -> None:
         """Return the channel to its pool, or close it if it has no pool."""
         if self._pool is None:
@@ -1176,9 +1187,11 @@ class Channel:
         self._lifecycle.close()
         self._transport.close()
 
+    @hands_over_if_embedded
     def __enter__(self) -> Self:
         return self
 
+    @uninterruptible_if_embedded
     def __exit__(self, *_: object) -> None:
         """Return the channel to its pool, or close it if it has no pool."""
         self.release()

@@ -11,6 +11,7 @@ from queue import Empty
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import ref
 
+from minibroker.common.interrupts import uninterruptible
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 
@@ -73,6 +74,7 @@ class SimpleBase:
         self.queue = consumer.queues[0]
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
+        self.channel._buffers[id(self.buffer)] = self.buffer
         self._in_process = self.channel._is_embedded
         if can_pull(self.queue, self.channel._client.parameters.transport):
             self._puller = Puller(consumer, self.queue, self._in_process)
@@ -91,6 +93,7 @@ class SimpleBase:
         consumer.register_callback(receive)
         consumer._ends_quietly = True
 
+    @uninterruptible
     def __del__(self) -> None:
         """Close the queue object, because its prefetched messages can no longer be read."""
         puller = self._puller

@@ -51,6 +51,7 @@ _is_installed = False
 _locks: set[weakref.ref[Any]] = set()
 _marks: dict[int, bool | Callable[[Any], bool]] = {}
 """Whether a function delays handlers, or a test of its `self`, by the ID of its code object."""
+_handovers: set[int] = set()
 _delayed: dict[int, Handler] = {}
 """The handlers that have yet to be called, by signal. Only the main thread uses this."""
 
@@ -70,10 +71,26 @@ def uninterruptible_if_embedded(method: F) -> F:
     return method
 
 
+def hands_over_if_embedded(method: F) -> F:
+    """Mark a method like `uninterruptible_if_embedded` whose result the caller must release.
+
+    A handler also waits for the caller's next call, which is inside its `with` or `try` block.
+    """
+    _handovers.add(id(method.__code__))
+    return uninterruptible_if_embedded(method)
+
+
 def interruptible(function: F) -> F:
     """Mark a function that waits, or calls the application, within an `uninterruptible` one."""
     _marks[id(function.__code__)] = False
     return function
+
+
+_WEAKREF_CALLBACKS = {
+    weakref.finalize.__call__.__code__,
+    uninterruptible(vars(weakref.WeakSet())["_remove"]).__code__,  # asyncio's, for each task
+    uninterruptible(vars(weakref.WeakValueDictionary())["_remove"]).__code__,
+}
 
 
 def _is_uninterruptible(frame: FrameType | None) -> bool:
@@ -140,6 +157,7 @@ class _Delay:
         self._thread = threading.get_ident()  # under gevent and eventlet, the greenlet
         self._recheck_at = 0.0
         """The time until which only a marked function can end the delay in `_thread`."""
+        self._has_handed_over = False
 
     def __call__(self, frame: FrameType, event: str, _: object) -> None:
         if self._recheck_at:
@@ -147,7 +165,9 @@ class _Delay:
             if is_same_call and monotonic() < self._recheck_at:
                 return
             self._recheck_at = 0.0
-        if not _can_raise_at(frame, event):
+        is_next_call = self._has_handed_over and event == "c_call"  # it may block
+        self._has_handed_over = event == "return" and id(frame.f_code) in _handovers
+        if self._has_handed_over or not (is_next_call or _can_raise_at(frame, event)):
             return
         current = frame.f_back if event == "return" else frame
         if self.continues_in(current) or _is_in_finalizer(frame) or is_in_hub():
@@ -203,7 +223,7 @@ def _is_returning(frame: FrameType) -> bool:
 def _is_in_finalizer(frame: FrameType | None) -> bool:
     """Return whether Python would ignore an exception from `frame`."""
     while frame is not None:
-        if frame.f_code.co_name == "__del__" or frame.f_code is weakref.finalize.__call__.__code__:
+        if frame.f_code.co_name == "__del__" or frame.f_code in _WEAKREF_CALLBACKS:
             return True
         frame = frame.f_back
     return isinstance(sys.exception(), GeneratorExit)

@@ -210,3 +210,16 @@ def test_delivery_info_has_the_keys_of_a_consumed_message(worker: Connection) ->
     fill(queue, 2)
     assert "consumer_tag" in queue.get(timeout=5).delivery_info
     assert queue.get_nowait().delivery_info["message_count"] == 0
+
+
+def test_recover_discards_the_prefetched_messages(worker: Connection, other: SimpleQueue) -> None:
+    fill(other, 3)
+    worker.default_channel.basic_qos(prefetch_count=3)
+    queue = worker.SimpleQueue("jobs")
+    queue.get(timeout=5)
+    worker.drain_events(timeout=5)
+    queue.channel.recover()
+    for number in range(3):
+        message = queue.get(timeout=5)
+        assert (message.payload, message.delivery_info["redelivered"]) == (number, True)
+        message.ack()

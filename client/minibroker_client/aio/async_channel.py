@@ -881,13 +881,20 @@ class Channel:
         """
         await self._call(spec.BasicQos(0, prefetch_count, global_))
 
+    @uninterruptible_if_embedded
     async def recover(self, requeue: bool = True) -> None:
         """Requeue the channel's unacked messages at their original positions.
 
         Args:
             requeue: Must be true. RabbitMQ closes the connection otherwise.
         """
+        backlogs = [*self._backlogs.values(), *(each._messages for each in self.iterators)]
+        for backlog in backlogs:
+            backlog.discard_unacked()
         await self._call(spec.BasicRecover(requeue))
+        if (socket := self._transport.socket_channel) is not None:  # more were in transit
+            for backlog in backlogs:
+                backlog.discard_settled(socket)
 
     async def tx_select(self) -> None:
         """Put the channel in transaction mode. It must have been opened with `confirm=False`."""

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Protocol, TypeVar
 
 from ..transport.base import Delivery
-from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, resolve
+from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, SocketChannel, resolve
 
 
 class BufferedMessage(Protocol):
@@ -55,6 +55,10 @@ class DeliveryBuffer(deque[M]):
     def discard_unacked(self) -> None:
         """Discard the unacked messages, because the broker requeued them with their channel."""
         self._take_unacked(lambda _: True)
+
+    def discard_settled(self, socket: SocketChannel) -> None:
+        """Discard the messages that a `basic.recover` on `socket` has requeued."""
+        self._take_unacked(lambda each: not socket.unsettled([each.tag]))
 
     async def requeue(self, channel: ChannelIO, consumer_tag: str | None = None) -> list[int]:
         """Requeue unread messages in their original order, and return their delivery tags.

@@ -223,3 +223,21 @@ def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, 
 
     with real_broker.listen() as server:
         run_async(test)
+
+
+def test_recover_discards_the_prefetched_messages(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q")
+        for number in range(3):
+            await channel.publish("", "q", b"%d" % number)
+        async with queue.iterator() as messages:
+            await anext(messages)
+            await channel.recover()
+            received = [await anext(messages) for _ in range(3)]
+            for message in received:
+                await message.ack()
+        assert {each.body for each in received} == {b"0", b"1", b"2"}
+        assert await queue.get() is None
+
+    run(test)

@@ -371,7 +371,8 @@ class ProtocolChannel:
     def _requeue(self, tags: Sequence[int]) -> None:
         """Queue a requeuing `basic.nack` for each tag. They are sent with the next write."""
         with self.connection.guard:
-            for tag in () if self.closed else tags:
+            is_recovering = any(each.method == "basic.recover" for each in self.waiting)
+            for tag in () if self.closed or is_recovering else tags:  # both requeue everything
                 self.connection.send(
                     self.number, spec.BasicNack(tag - self.tag_offset, False, True)
                 )
