@@ -15,7 +15,7 @@ from itertools import chain
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from minibroker.common.interrupts import uninterruptible_if_embedded
+from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.common.urls import is_url
@@ -974,6 +974,7 @@ class Connection:
         base = {name: value for name, value in self._overridden().items() if name not in kwargs}
         return cast("Self", _unpickled(settings, base, self.parameters.query, type(self)))
 
+    @uninterruptible_if_embedded
     def release(self) -> None:
         """Return the connection to its pool, or close it if it has no pool."""
         if self._pool is None:
@@ -1000,9 +1001,11 @@ class Connection:
         if self._pool is not None:
             self._pool.replace(self)
 
+    @hands_over_if_embedded
     def __enter__(self) -> Self:
         return self
 
+    @uninterruptible_if_embedded
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         """Release the connection. After an exception, a pooled connection is discarded."""
         if exc_type is not None:

@@ -11,6 +11,8 @@ import threading
 from collections.abc import ItemsView, Iterator, MutableMapping
 from typing import Any, TypeAlias, TypeVar, cast
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
+
 from .blocking.connection_pool import ConnectionPool
 from .connection import Connection
 from .producer import Producer
@@ -42,6 +44,11 @@ class PooledProducer(Producer):
 
     pool: ProducerPool | None = None
 
+    @property
+    def _is_embedded(self) -> bool:
+        return self.pool is not None and self.pool._is_embedded
+
+    @uninterruptible_if_embedded
     def release(self) -> None:
         """Return the producer and its connection to their pools."""
         if self.pool is not None:
@@ -61,6 +68,10 @@ class ProducerPool(Resource[PooledProducer]):
     def __init__(self, connections: ConnectionPool, limit: int | None = None) -> None:
         super().__init__(limit)
         self.connections = connections
+
+    @property
+    def _is_embedded(self) -> bool:
+        return self.connections._is_embedded
 
     def new(self) -> PooledProducer:
         """Create and return a producer that has no connection yet."""

@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.content_types import charset_of
+from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.signals import reraise_interrupt
 
 from .blocking.declaring import maybe_declare
@@ -552,9 +553,15 @@ class Producer:
 
     close = release
 
+    @property
+    def _is_embedded(self) -> bool:
+        return False  # only a pooled producer has something to release
+
+    @hands_over_if_embedded
     def __enter__(self) -> Self:
         return self
 
+    @uninterruptible_if_embedded
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         """Release the producer. After an exception, its pooled connection is discarded."""
         if exc_type is not None and self.__connection__ is not None:

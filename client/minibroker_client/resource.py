@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-import threading
 from abc import abstractmethod
 from typing import Any, Generic, Self, TypeVar, cast
 
+from minibroker.common.condition import Condition
+from minibroker.common.interrupts import (
+    hands_over_if_embedded,
+    interruptible,
+    uninterruptible_if_embedded,
+)
 from minibroker.common.real_time import monotonic
 
 from .exceptions import LimitExceeded
@@ -30,7 +35,11 @@ class Resource(Generic[T]):
         self._free: list[T] = []
         self._used: set[T] = set()
         self._pending = 0
-        self._changed = threading.Condition()
+        self._changed = Condition()
+
+    @property
+    def _is_embedded(self) -> bool:
+        return False
 
     @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def new(self) -> T:
@@ -50,6 +59,7 @@ class Resource(Generic[T]):
         """Close a resource permanently by calling its `close` method."""
         cast("Any", resource).close()
 
+    @hands_over_if_embedded
     def acquire(self, block: bool = False, timeout: float | None = None) -> T:
         """Take a resource from the pool, creating one if the limit allows.
 
@@ -90,11 +100,16 @@ class Resource(Generic[T]):
                 left = None if end is None else end - monotonic()
                 if not block or (left is not None and left <= 0):
                     raise self.LimitExceeded(self._limit)
-                self._changed.wait(left)
+                self._wait(left)
+
+    @interruptible
+    def _wait(self, timeout: float | None) -> None:
+        self._changed.wait(timeout)
 
     def _in_use(self) -> int:
         return len(self._used) + self._pending
 
+    @uninterruptible_if_embedded
     def release(self, resource: T) -> None:
         """Return a resource to the pool.
 
@@ -114,6 +129,7 @@ class Resource(Generic[T]):
             self.release_resource(resource)
             self.close_resource(resource)
 
+    @uninterruptible_if_embedded
     def replace(self, resource: T) -> None:
         """Close a broken resource and free its slot for a new one.
 

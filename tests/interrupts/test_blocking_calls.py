@@ -11,6 +11,8 @@ import pytest
 import minibroker.kombu
 import minibroker_client
 from minibroker import Broker
+from minibroker_client.network.socket_connection import SocketConnection
+from minibroker_client.pools import ProducerPool
 
 from .brokers import cases, fill, trial_on
 from .sweep import sweep
@@ -270,6 +272,50 @@ def simple_get_from_an_empty_queue(client, connection, channel):
     return poll, finish
 
 
+@ours_only
+def recover_after_simple_get(client, connection, channel):
+    simple = connection.SimpleQueue(client.Queue("a", no_declare=True), channel=channel)
+
+    def finish():
+        channel.recover()
+        for _ in range(3):
+            simple.get(timeout=5).ack()
+
+    return partial(simple.get, timeout=5), finish
+
+
+def borrowing(pool, close):
+    def borrow():
+        with pool.acquire():
+            pass
+
+    def finish():
+        for each in (getattr(pool, "connections", pool), pool):
+            each.acquire().release()  # the only slot is free
+        close()
+
+    borrow()
+    return borrow, finish
+
+
+@ours_only
+def borrow_connection(client, connection, channel):
+    pool = connection.Pool(1)
+    return borrowing(pool, pool.force_close_all)
+
+
+@ours_only
+def borrow_channel(client, connection, channel):
+    pool = connection.ChannelPool(1)
+    return borrowing(pool, pool.force_close_all)
+
+
+@ours_only
+def borrow_producer(client, connection, channel):
+    connections = connection.Pool(1)
+    return borrowing(ProducerPool(connections, 1), connections.force_close_all)
+
+
 PAGED = ["publish", "publish_confirmed", "ack", "reject", "requeue", "purge", "commit"]
 
 
@@ -312,3 +358,18 @@ def test_interrupt_propagates_on_a_server_and_the_connection_closes(name, scheme
         url = broker.listen().url.replace("amqp", scheme)
         sweep(trial, limit, within="minibroker")
     gc.collect()
+
+
+def test_recover_after_an_interrupted_get_on_a_server_requeues_the_message_once(monkeypatch):
+    def interrupt(*_):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    with Broker() as broker, minibroker_client.Connection(broker.listen().url) as connection:
+        fill(broker, 1)
+        channel = connection.channel()
+        monkeypatch.setattr(SocketConnection, "perform", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            channel.get("a")
+        channel.recover()
+        assert channel.get("a").payload == 0

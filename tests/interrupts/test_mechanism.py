@@ -17,6 +17,7 @@ from minibroker.common.condition import Condition
 from minibroker.common.interrupts import (
     MAX_DELAY,
     delay_signals_under,
+    hands_over_if_embedded,
     interruptible,
     uninterruptible,
     uninterruptible_if_embedded,
@@ -252,6 +253,36 @@ def test_client_method_delays_a_handler_only_if_embedded(is_embedded, change, st
 
 
 # -- Several signals, and handlers that use the broker
+
+
+def test_handler_runs_inside_the_block_that_releases_a_resource(change, steps):
+    class Resource:
+        _is_embedded = True
+
+        @hands_over_if_embedded
+        def __enter__(self):
+            change()
+
+        def __exit__(self, *_):
+            steps.append("released")
+
+    with pytest.raises(Interrupt), Resource():
+        steps.append("a call that could block")
+    assert steps == ["changed", "released"]
+
+
+def test_handler_does_not_run_in_the_callback_of_a_weak_set(change, steps):
+    class Signalling(set):
+        def discard(self, _):
+            change()
+
+    tasks, task = weakref.WeakSet(), Signalling()
+    tasks.data = Signalling()
+    reference = weakref.ref(task, tasks._remove)
+    with pytest.raises(Interrupt):  # noqa: PT012 -- the handler runs at the call
+        del task
+        steps.count(reference)
+    assert steps == ["changed"]
 
 
 def test_repeated_signal_runs_its_handler_once(protected, change, steps):

@@ -90,6 +90,13 @@ def kombu_drain_events(broker, connection, stack):
 
 
 @waits
+def pool(broker, connection, stack):
+    connections = stack.enter_context(connection.Pool(1))
+    connections.acquire()
+    return partial(connections.acquire, block=True, timeout=LONG)
+
+
+@waits
 def space(broker, connection, stack):
     channel = connection.channel()
     stack.callback(channel.queue_purge, "b")

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common.interrupts import uninterruptible_if_embedded
+from minibroker.common.interrupts import uninterruptible, uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import has_delivery_limit
@@ -346,5 +346,6 @@ class ForLoopIterator:
         """Close the underlying `QueueIterator`."""
         await self._messages.close()
 
+    @uninterruptible
     def __del__(self) -> None:
         self._messages._abandon()

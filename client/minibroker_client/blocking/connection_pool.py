@@ -28,6 +28,10 @@ class ConnectionPool(Resource["Connection"]):
         super().__init__(limit)
         self.connection = connection
 
+    @property
+    def _is_embedded(self) -> bool:
+        return self.connection._is_embedded
+
     def new(self) -> Connection:
         """Create a connection for the pool. It connects on first use."""
         connection = self.connection.clone()
@@ -68,6 +72,10 @@ class ChannelPool(Resource[Channel]):
     def __init__(self, connection: Connection, limit: int | None = None) -> None:
         super().__init__(limit)
         self.connection = connection
+
+    @property
+    def _is_embedded(self) -> bool:
+        return self.connection._is_embedded
 
     def new(self) -> Channel:
         """Open a channel for the pool."""
