@@ -52,8 +52,9 @@ class suppress_errors(suppress):  # noqa: N801 -- named like its base class
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
-        is_suppressed = super().__exit__(kind, error, traceback)
-        return is_suppressed and error is not None and not raised_by_signal_handler(error)
+        if error is None:
+            return False
+        return super().__exit__(kind, error, traceback) and not raised_by_signal_handler(error)
 
 
 def _code_of(handler: object) -> CodeType | None:
