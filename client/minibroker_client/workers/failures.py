@@ -113,7 +113,7 @@ class Failure:
                         frame.clear()
 
 
-def is_interrupt(error: BaseException) -> bool:
+def ends_the_program(error: BaseException) -> bool:
     """Return whether an exception is a signal's request to end the program, and not a failure."""
     if isinstance(error, KeyboardInterrupt):  # Python's own handler leaves no frame
         return threading.current_thread() is threading.main_thread()

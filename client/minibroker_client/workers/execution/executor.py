@@ -9,7 +9,7 @@ from typing import Any
 
 from ...aio.async_message import IncomingMessage
 from ..bodies import decode
-from ..failures import is_interrupt
+from ..failures import ends_the_program
 from ..handlers import Handler
 from .results import Result
 
@@ -36,7 +36,11 @@ class Executor(ABC):
         try:
             return await self._call(handler, message)
         except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
-            if isinstance(error, GeneratorExit) or _is_cancellation(error) or is_interrupt(error):
+            if (
+                isinstance(error, GeneratorExit)
+                or _is_cancellation(error)
+                or ends_the_program(error)
+            ):
                 raise
             return handler.errors.describe(error)
 

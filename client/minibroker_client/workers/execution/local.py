@@ -10,7 +10,7 @@ from weakref import WeakSet
 from ...aio.async_message import IncomingMessage
 from ...aio.undo import result_of
 from ..common import GRACE, logger
-from ..failures import Failure, is_interrupt
+from ..failures import Failure, ends_the_program
 from ..handlers import Handler
 from . import django_connections
 from .executor import Executor, argument_for
@@ -103,7 +103,7 @@ class LocalExecutor(Executor):
                 raise time_limit_error(handler)  # the handler has blocked the loop and its timers
             return result
         except BaseException as error:  # a task's `SystemExit` would end the loop
-            if is_interrupt(error):
+            if ends_the_program(error):
                 raise
             return handler.errors.describe(error)
 
