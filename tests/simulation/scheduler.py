@@ -20,7 +20,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from minibroker.common import time_slices
+from minibroker.common import condition, interrupts, time_slices
 from minibroker.storage.commit import durability, pacing
 from minibroker.storage.commit.committer import Committer
 
@@ -175,10 +175,16 @@ class Scheduler:
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace `threading`, time and `secrets` in the broker with deterministic versions."""
+        substitutes = [
+            ("threading", threading, self),
+            ("Condition", condition.Condition, Condition),
+            ("delay_signals_under", interrupts.delay_signals_under, lambda _: None),
+        ]
         users = [
-            module
+            (module, attribute, real, simulated)
             for name, module in list(sys.modules.items())
-            if name.startswith("minibroker.") and getattr(module, "threading", None) is threading
+            for attribute, real, simulated in substitutes
+            if name.startswith("minibroker.") and vars(module).get(attribute) is real
         ]
         timed = patch.object(durability, "Committer", partial(Committer, now=self.seconds))
         secret = Random(self.random.random())
@@ -189,8 +195,8 @@ class Scheduler:
         work = self._for_members(self.work, time.monotonic)
         clock = patch.multiple(time_slices, monotonic=work, time=sleeping)
         paced = patch.multiple(pacing, monotonic=work, time=sleeping)
-        for module in users:
-            module.threading = self
+        for module, attribute, _, simulated in users:
+            setattr(module, attribute, simulated)
         gc.collect(0)
         gc.disable()
         try:
@@ -198,8 +204,8 @@ class Scheduler:
                 yield
         finally:
             gc.enable()
-            for module in users:
-                module.threading = threading
+            for module, attribute, real, _ in users:
+                setattr(module, attribute, real)
 
 
 class Thread:
