@@ -64,7 +64,7 @@ ON_INSTANCES = {
     "amqp_channel": "_confirm_selected _pending connection._transport",
     "argument_parser": "_action_groups _actions _check_value _option_string_actions",
     "asyncio_handle": "_context",
-    "asyncio_loop": "_ready _transports",
+    "asyncio_loop": "_csock _ready _transports _write_to_self",
     "asyncio_runner": "_loop",
     "asyncio_task": "_fut_waiter _log_traceback",
     "asyncio_tls_transport": "_ssl_protocol._transport",
