@@ -266,3 +266,20 @@ decompress = registry.decompress
 
 for _codec in CODECS:
     registry.register_lazy(_codec.load, _codec.content_type, _codec.aliases)
+
+
+def forwarded_codec(body: Any, header: object) -> str | None:
+    """Return the codec with which a body must be compressed to match its `compression` header.
+
+    A received message has that header beside its decompressed body, and programs publish both
+    again. The result is `None` for bytes that are already compressed, and for an unknown codec.
+    """
+    try:
+        if isinstance(body, bytes | bytearray | memoryview):
+            decompress(bytes(body), str(header))
+            return None
+        return get_encoder(str(header))[1]
+    except (CompressionNotInstalled, DecompressedTooLarge):
+        return None
+    except DecodeError:
+        return str(header)

@@ -18,7 +18,7 @@ from minibroker.common.signals import reraise_interrupt
 from .blocking.declaring import maybe_declare
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
-from .compression import compress
+from .compression import compress, forwarded_codec
 from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .message import Message, copied
@@ -220,7 +220,7 @@ class Producer:
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
             DelaySeconds: On a backend, the delay before the first delivery, in whole seconds. With
-                a broker, it causes a `UsageWarning` and the message is delivered immediately.
+                a broker, it raises `ValueError`: use `JobClient.send(delay=)` instead.
             delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
             message_attributes: SQS message attributes, in boto3's format. Consumers on every
                 transport receive them as the header `x-message-attributes`.
@@ -237,6 +237,8 @@ class Producer:
             NotImplementedError: `immediate` is true.
         """
         key = self.routing_key if routing_key is None else routing_key
+        if headers and "compression" in headers:
+            compression = self._codec_for(body, headers, compression)
         if body.__class__ is not bytes or (not content_type and (serializer or self.serializer)):
             content_type, content_encoding, body = self._encode(
                 body, serializer, content_type, content_encoding)  # fmt: skip
@@ -326,6 +328,8 @@ class Producer:
         if unknown:
             raise TypeError(f"publish has no argument {unknown[0]!r}")
         properties = {name: given[name] for name in PROPERTIES}
+        if given["headers"] and "compression" in given["headers"]:
+            given["compression"] = self._codec_for(body, given["headers"], given["compression"])
         properties["content_type"], properties["content_encoding"], body = self._encode(
             body, given["serializer"], given["content_type"], given["content_encoding"]
         )
@@ -382,6 +386,11 @@ class Producer:
         elif body.__class__ is not bytes:
             body = _bytes_of(body)
         return content_type, content_encoding or "binary", body
+
+    def _codec_for(self, body: Any, headers: Mapping[str, Any], compression: str | None) -> str:
+        """Return the given or default codec, or else that of a forwarded `compression` header."""
+        compression = self.compression if compression is None else compression
+        return compression or forwarded_codec(body, headers["compression"]) or ""
 
     def _compressed(
         self, body: bytes, headers: Mapping[str, Any] | None, compression: str | None

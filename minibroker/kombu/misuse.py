@@ -59,11 +59,11 @@ class MisuseDetector:
             if queue := _unconsumed_queue(broker):
                 self.warn(f"No consumer has received the messages in queue {queue!r}")
 
-    def warn(self, problem: str, advice: str = ADVICE, *, even_in_tests: bool = False) -> None:
+    def warn(self, problem: str, *, even_in_tests: bool = False) -> None:
         """Log a warning, unless this process has already logged one."""
         if not self._warned and (even_in_tests or not _is_test_run()):
             self._warned = True
-            logger.warning("%s: %s", problem, advice)
+            logger.warning("%s: %s", problem, ADVICE)
 
 
 def _is_test_run() -> bool:

@@ -12,7 +12,6 @@ from typing import Any
 from ..common.urls import read_url, write_url
 from .brokers import Address, brokers
 from .conversions import kombu_transport
-from .misuse import detector
 
 ALTERNATIVES = (
     "minibroker+file:///path/to/directory for a data directory, or minibroker+memory://name for an "
@@ -21,12 +20,9 @@ ALTERNATIVES = (
 
 
 def check_server_url(client: Any, address: Address) -> None:
-    """Warn if a `kombu.Connection` seems to name a server, and give the right URL.
+    """Raise `ValueError` with the right URL if a `kombu.Connection` names a server.
 
-    Tests often change only the scheme of a production URL, so any host is a valid broker name.
-
-    Raises:
-        ValueError: The scheme itself requires a server, as `minibrokers` and `minibroker+redis` do.
+    Tests often change only the scheme of a production URL, so `use` makes any host a broker name.
     """
     scheme, has_prefix, _ = (client.hostname or "").lower().partition("://")
     if has_prefix and scheme != "memory":
@@ -48,11 +44,9 @@ def check_server_url(client: Any, address: Address) -> None:
         raise ValueError(f"Kombu cannot connect to a server with minibrokers://: {advice}")
     if brokers.is_overridden(address.name):
         return
-    is_address = bool(port) or _is_ip_address(host)
-    resembles_host = is_address or "." in host or client.password
+    resembles_host = _is_ip_address(host) or "." in host or client.password
     if port or (resembles_host and not brokers.is_exposed(address.name)):
-        problem = f"To Kombu, minibroker://{host} is an in-process broker"
-        detector.warn(problem, advice, even_in_tests=is_address)
+        raise ValueError(f"Kombu cannot connect to a server with minibroker://: {advice}")
 
 
 def _prefix_error(scheme: str) -> str:

@@ -120,7 +120,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         Raises:
             amqp.exceptions.NotAllowed: The virtual host does not exist, the user has no access to
                 it, or this process was forked from the one that owns the broker.
-            ValueError: The URL's scheme requires a server.
+            ValueError: The URL names a server, or an option is misspelled.
         """
         _warn_of_misspelled(self.client.transport_options or {}, OPTIONS)
         address = address_of(self.client)

@@ -99,7 +99,7 @@ def body_type(properties: Properties) -> BodyType:
     if isinstance(label, bytes):
         label = label[:100].decode("latin-1")
     kind, encoding = properties.content_type, properties.content_encoding
-    # An in-memory broker accepts properties of any type.
+    # An in-process consumer can set properties to any type.
     return _body_type(
         kind if isinstance(kind, str) else "",
         encoding if isinstance(encoding, str) else "",

@@ -178,7 +178,7 @@ def _metadata(message: Searchable) -> str:
         ]
     try:
         return "\0".join(parts)
-    except TypeError:  # an in-memory broker accepts names and properties that are not strings
+    except TypeError:  # an in-process consumer has set a name or property that is not a string
         return "\0".join(map(str, parts))
 
 

@@ -67,7 +67,7 @@ def resend(request: ApiRequest, message: Message, target: Row | None = None) -> 
     elif (exchange, key) == (message.exchange, message.routing_key):
         properties = _with_blind_copies(properties, message)
     body = _edited_body(message, properties, edits)
-    encode_properties(properties)  # an in-memory broker would only warn about an invalid value
+    encode_properties(properties)  # reject an invalid value before any message is changed
     if properties.sections:
         properties = with_edited_sections(message, properties, body)
     with request.channel() as channel:

@@ -5,7 +5,6 @@ A broker applies the same validation with and without a data directory.
 
 from __future__ import annotations
 
-import warnings
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -130,10 +129,7 @@ def test_rejected_input_changes_no_state(any_broker: Broker, what: str) -> None:
 
 @pytest.mark.parametrize("mode", ["plain", "confirms", "a transaction"])
 @pytest.mark.parametrize("what", MESSAGES)
-@pytest.mark.parametrize("any_broker", ["with a log"], indirect=True)
-def test_unencodable_message_is_rejected_with_a_data_directory(
-    any_broker: Broker, what: str, mode: str
-) -> None:
+def test_unencodable_message_is_rejected(any_broker: Broker, what: str, mode: str) -> None:
     connection = any_broker.connect(user="known")
     channel = connection.channel()
     if mode == "confirms":
@@ -147,18 +143,6 @@ def test_unencodable_message_is_rejected_with_a_data_directory(
         channel.tx_commit()
     assert channel._published == 0
     assert channel.declare_queue("q", passive=True).message_count == 0
-
-
-@pytest.mark.parametrize("what", [each for each in MESSAGES if each != "headers that are none"])
-@pytest.mark.parametrize("any_broker", ["in memory"], indirect=True)
-def test_unencodable_message_warns_each_time_in_memory(any_broker: Broker, what: str) -> None:
-    channel, properties = any_broker.connect(user="known").channel(), MESSAGES[what]
-    for _ in range(2):
-        with warnings.catch_warnings(record=True, action="always") as warned:
-            channel.publish("", "q", b"", properties)
-        [warning] = warned
-        assert "only an in-memory broker accepts this value" in str(warning.message)
-        assert channel.get("q").entry.message.properties == properties
 
 
 def test_headers_are_captured_at_publish_time(any_broker: Broker) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import warnings
 from array import array
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
@@ -11,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
-from minibroker.common.advice import UsageWarning
 from minibroker_client import Channel, Connection, Exchange, Message, Producer, Queue, producer
 from minibroker_client.exceptions import (
     MessageNacked,
@@ -249,7 +247,7 @@ def test_values_invalid_in_amqp_are_detected_in_every_message(
 ) -> None:
     publisher = Producer(channel, "e", "k")
     publisher.publish(b"x", headers={"a": 1}, correlation_id="x", message_id="y")
-    with warnings.catch_warnings(action="error"), pytest.raises(UsageWarning):
+    with pytest.raises((TypeError, ValueError)):
         publisher.publish(b"x", **own)
     assert only_message(queue).headers == {"a": 1}
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from minibroker.kombu import misuse, server_urls, use
+from minibroker.kombu import use
 
 kombu: Any = import_module("kombu")
 
@@ -21,9 +21,16 @@ kombu: Any = import_module("kombu")
         ("minibroker+amqp://localhost", "use amqp://"),
         ("minibroker+unix:///broker.sock", "use amqp://"),
         ("minibroker+files:///data", "minibroker+file:///"),
+        ("minibroker://127.0.0.1:4567/", "amqp://127.0.0.1:4567/ "),
+        ("minibroker://guest:secret@localhost:5672//", "amqp://guest:PASSWORD@localhost:5672/"),
+        ("minibroker://127.0.0.1", "amqp://127.0.0.1/"),
+        ("minibroker://[::1]", "amqp://[::1]/"),
+        ("minibroker://localhost:1;minibroker://localhost:2", "amqp://localhost:1/"),
+        ("minibroker://orders.test", "amqp://orders.test/"),
+        ("minibroker://guest:secret@orders", "minibroker+memory://name"),
     ],
 )
-def test_server_scheme_is_rejected_with_the_right_url(url, advice):
+def test_server_url_is_rejected_with_the_right_url(url, advice):
     for connection in (kombu.Connection(url), kombu.Connection(url).clone()):
         with pytest.raises(ValueError, match=re.escape(advice)) as raised:
             connection.Producer().publish("a", retry=True)
@@ -31,40 +38,11 @@ def test_server_scheme_is_rejected_with_the_right_url(url, advice):
 
 
 @pytest.mark.parametrize(
-    ("url", "advice"),
-    [
-        ("minibroker://127.0.0.1:4567/", "amqp://127.0.0.1:4567/ "),
-        ("minibroker://guest:secret@localhost:5672//", "amqp://guest:PASSWORD@localhost:5672/"),
-        ("minibroker://127.0.0.1", "amqp://127.0.0.1/"),
-        ("minibroker://[::1]", "amqp://[::1]/"),
-        ("minibroker://localhost:1;minibroker://localhost:2", "amqp://localhost:1/"),
-    ],
+    "url", ["minibroker://orders", "minibroker://localhost//", "minibroker+memory://127.0.0.1:4567"]
 )
-def test_server_address_is_in_process_and_warns_even_in_tests(url, advice, monkeypatch, caplog):
-    monkeypatch.setattr(server_urls, "detector", misuse.MisuseDetector())
-    with kombu.Connection(url) as connection, connection.SimpleQueue("jobs") as jobs:
-        jobs.put("a")
-        assert jobs.get_nowait().payload == "a"
-    assert advice in caplog.text
-    assert "secret" not in caplog.text
-
-
-@pytest.mark.parametrize(
-    ("url", "warns"),
-    [
-        ("minibroker://orders", False),
-        ("minibroker://localhost//", False),
-        ("minibroker+memory://127.0.0.1:4567", False),
-        ("minibroker://orders.test", True),
-        ("minibroker://guest:guest@orders", True),
-    ],
-)
-def test_broker_name_works_and_warns_if_it_resembles_a_host(url, warns, monkeypatch, caplog):
-    monkeypatch.setattr(misuse, "_is_test_run", lambda: False)
-    monkeypatch.setattr(server_urls, "detector", misuse.MisuseDetector())
+def test_broker_name_connects(url):
     with kombu.Connection(url) as connection:
         connection.connect()
-    assert ("amqp://" in caplog.text) == warns
 
 
 def test_use_overrides_a_server_url(broker):

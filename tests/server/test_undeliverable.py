@@ -8,6 +8,7 @@ from minibroker.wire import native
 from minibroker.wire.amqp import decode_properties, spec
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.unchecked import unchecked
 from .native.native_pair import NativeClient
 from .pair import Client
 
@@ -104,14 +105,13 @@ SETTLEMENTS = [
 ]
 
 
-@pytest.mark.filterwarnings("ignore:.*only an in-memory broker")
 @pytest.mark.parametrize("headers", [None, {"a": {1}}], ids=["plain", "unencodable"])
 @pytest.mark.parametrize("settlement", SETTLEMENTS, ids=repr)
 @pytest.mark.parametrize("consumers", [0, 1])
 def test_settling_a_delivery_before_it_is_sent_is_harmless(
     broker, local, headers, settlement, consumers
 ):
-    local.publish("", "q", b"", Properties(headers=headers))
+    local.publish("", "q", b"", unchecked(headers=headers))
     client = Client(broker).open(1)
     client.server.receive(method_frame(1, FETCHES[0]))
     for _ in range(consumers):

@@ -6,11 +6,9 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from minibroker.common.advice import warn_user
-
 from ..exchange import maybe_delivery_mode
 from ..producer import Producer as BlockingProducer
-from ..settings.sqs_arguments import DELAY_IGNORED
+from ..settings.sqs_arguments import DELAY_UNSUPPORTED
 from ..transport import get_transport
 from ..transport.base import Arguments
 
@@ -103,7 +101,7 @@ class Producer:
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
             DelaySeconds: On a backend, the delay before the first delivery, in whole seconds. With
-                a broker, it causes a `UsageWarning` and the message is delivered immediately.
+                a broker, it raises `ValueError`: use `JobClient.send(delay=)` instead.
             delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
             message_attributes: SQS message attributes, in boto3's format. Consumers on every
                 transport receive them as the header `x-message-attributes`.
@@ -118,7 +116,7 @@ class Producer:
         if delay_seconds or DelaySeconds:
             transport = get_transport(self.channel._client._urls[0].transport)
             if not transport.capabilities._is_backend:
-                warn_user(DELAY_IGNORED)
+                raise ValueError(DELAY_UNSUPPORTED)
         outgoing = self._encoder.prepare(
             body, routing_key, exchange=exchange, mandatory=mandatory, timeout=timeout,
             serializer=serializer, compression=compression, content_type=content_type,

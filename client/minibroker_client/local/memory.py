@@ -9,7 +9,6 @@ broker and leaves it open.
 
 from __future__ import annotations
 
-import warnings
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import replace
@@ -150,16 +149,13 @@ def keep_until_consumed(name: str, vhost: str, queue: str, delay_prefix: str) ->
 
 
 def new_broker(address: Address) -> Broker:
-    """Create the broker for an unused name. Warns if the parent of this fork used the name."""
+    """Create the broker for an unused name. Raises if the parent of this fork was using it."""
     url = f"memory://{address.hostname or ''}"
-    if brokers.inherited.pop(address.hostname or "", None) is not None:
-        warnings.warn(
-            f"{url} was in use in the parent of this forked process. Here it is a separate "
-            "broker, which shares no messages with the parent's. To share a broker, call "
-            "broker.listen() in one process and connect to it from all processes. Otherwise "
-            "use a different name here",
-            RuntimeWarning,
-            stacklevel=2,
+    if (address.hostname or "") in brokers.inherited:
+        raise RuntimeError(
+            f"{url} is in the memory of the process from which this one was forked, so messages "
+            "cannot pass between them. Use a shared data directory (file:PATH?shared=true) in "
+            "both, or another name for a broker of this process's own"
         )
     broker = Broker()
     broker._location = url

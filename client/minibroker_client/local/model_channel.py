@@ -31,7 +31,7 @@ from ..transport.base import (
     TransportChannel,
     name_of,
 )
-from ..transport.property_records import local_record, make_record, to_field_table
+from ..transport.property_records import local_record, to_field_table
 from ..transport.publishes import PublishTracker
 from .redis_errors import connection_forced
 
@@ -126,15 +126,9 @@ class MemoryChannel:
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the broker's properties record.
 
-        Raises `TypeError` or `ValueError` for a value that AMQP cannot encode. An in-memory broker
-        accepts such a value instead, and warns on each publish.
+        Raises `TypeError` or `ValueError` for a value that AMQP cannot encode.
         """
-        try:
-            return local_record(values)
-        except (TypeError, ValueError):
-            if not self.inner._is_in_memory:
-                raise
-        return make_record(values)
+        return local_record(values)
 
     def publish(
         self,

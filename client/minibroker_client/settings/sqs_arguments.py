@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from minibroker.common.advice import warn_user
 from minibroker.wire.properties import Properties
 
 from .message_groups import with_group_headers
@@ -21,9 +20,10 @@ SQS_ARGUMENTS = (
     "message_attributes",
 )  # fmt: skip
 DELAY_HEADER = "x-minibroker-delay-seconds"
-DELAY_IGNORED = (
-    "DelaySeconds is ignored by brokers: publish to an 'x-delayed-message' exchange with an "
-    "'x-delay' header instead"
+DELAY_UNSUPPORTED = (
+    "delay_seconds and DelaySeconds require a backend, and a broker would deliver the message "
+    "immediately: use JobClient.send(delay=), or publish to an 'x-delayed-message' exchange with "
+    "an 'x-delay' header"
 )
 ATTRIBUTES_HEADER = "x-message-attributes"
 
@@ -33,27 +33,25 @@ def with_sqs_headers(
 ) -> dict[str, Any]:
     """Return a copy of `headers` with a header for each SQS argument among `arguments`.
 
-    Without `can_delay`, a delay causes a warning.
+    Raises `ValueError` for an invalid delay or, without `can_delay`, for any delay other than 0.
     """
     get = arguments.get
     result = with_group_headers(headers, get("MessageGroupId"), get("MessageDeduplicationId"))
     delay = get("DelaySeconds") if get("delay_seconds") is None else get("delay_seconds")
-    if delay is not None and (seconds := _whole_seconds(delay)) is not None:
-        result[DELAY_HEADER] = seconds
-        if seconds and not can_delay:
-            warn_user(DELAY_IGNORED)
+    if delay is not None:
+        result[DELAY_HEADER] = _whole_seconds(delay)
+        if not can_delay and float(delay):
+            raise ValueError(DELAY_UNSUPPORTED)
     if attributes := get("message_attributes"):
         result[ATTRIBUTES_HEADER] = checked_attributes(attributes)
     return result
 
 
-def _whole_seconds(delay: Any) -> int | None:
+def _whole_seconds(delay: Any) -> int:
     with suppress(TypeError, ValueError, OverflowError):
         if int(delay) >= 0:
             return int(delay)
-    # Not an error, because Kombu publishes such a message too.
-    warn_user(f"DelaySeconds is ignored: it must be a non-negative number, not {delay!r}")
-    return None
+    raise ValueError(f"the delay must be a non-negative number of seconds, not {delay!r}")
 
 
 def checked_attributes(attributes: object) -> dict[str, dict[str, Any]]:

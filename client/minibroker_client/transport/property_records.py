@@ -1,8 +1,7 @@
 """Conversion of application values to the properties record that is published.
 
 The same rule applies to all properties. A value with one obvious AMQP form is converted, for
-example a UUID to a string. Any other value is rejected, except by an in-memory broker, which
-accepts it with a warning.
+example a UUID to a string. Any other value is rejected.
 """
 
 from __future__ import annotations

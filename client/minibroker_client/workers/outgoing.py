@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..aio.batches import TrackedMessage
+from ..compression import forwarded_codec
 from ..exchange import PERSISTENT_DELIVERY_MODE
 from ..producer import Producer
 from ..queue import Queue
@@ -63,8 +64,8 @@ def compression_for(
     body: Any, headers: Mapping[str, Any] | None, compression: str | None
 ) -> str | None:
     """Return the given codec, or the one in headers that were forwarded from another message."""
-    if headers and not isinstance(body, bytes | bytearray | memoryview):
-        return compression or headers.get("compression")
+    if headers and "compression" in headers:
+        return compression or forwarded_codec(body, headers["compression"])
     return compression
 
 

@@ -18,7 +18,6 @@ from ...model.explaining.budget import MAX_WORK
 from ...model.message import ExtendedMessage, Message
 from ...model.queues import Entry
 from ...model.vhost import VHost
-from ...wire.amqp import encode_properties
 from ...wire.properties import FIELDS, Properties
 from ...wire.typed_values import Long
 from ..errors import ApiError, bad_request
@@ -59,8 +58,6 @@ def _publish(request: ApiRequest) -> object:
     body.ensure_keys("routing_key", "properties", "payload", "payload_encoding")
     try:
         payload, key, properties = payload_of(body), body.text("routing_key"), properties_of(body)
-        # Reject properties that AMQP cannot encode; an in-memory broker would only warn.
-        encode_properties(properties)
         with request.channel() as channel:
             return {"routed": publish(channel, request.exchange_name(), key, payload, properties)}
     except (ApiError, TypeError, ValueError):

@@ -18,7 +18,6 @@ from ..queues import BaseQueue, Consumer, Entry
 from ..queues.quorum import QuorumQueue
 from ..queues.restrictions import check_consumer, check_get
 from .ack_timeouts import ack_timeout_for
-from .publishing import raise_or_warn_unencodable
 
 if TYPE_CHECKING:
     from . import Channel
@@ -79,10 +78,7 @@ def consume(  # noqa: PLR0913 -- the fields of basic.consume
         self._ensure_open()
         if tag and tag in self.consumers:
             raise NotAllowed(f"attempt to reuse consumer tag '{tag}'")
-        try:
-            encode_table(arguments or {})
-        except (TypeError, ValueError) as error:
-            raise_or_warn_unencodable(self, error)
+        encode_table(arguments or {})  # only to validate them
         reply = self._new_reply_queue(no_ack) if queue == PSEUDO_QUEUE else None
         source, vhost = reply or self._readable_queue(queue), self.vhost
         tag = tag or f"amq.ctag-{vhost.broker.unique_name()}"

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ...common.advice import warn_user
 from ...common.control_traffic import is_control_exchange
 from ...errors import AMQPError, NoRoute, NotImplementedByBroker, PreconditionFailed
 from ...wire.amqp import encode_properties, encode_properties_cached
@@ -81,7 +79,8 @@ def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path; the fields of basi
             published.
         PublisherRefused: Publishers are blocked for a reason that waiting will not resolve.
         NotImplementedByBroker: `immediate` is set.
-        TypeError: The body is not bytes.
+        TypeError: The body is not bytes, or a property has a type that AMQP cannot encode.
+        ValueError: A property has a value that AMQP cannot encode.
     """
     try:  # not `with`: see `yield_and_acquire`
         if not self.lock.acquire(False):
@@ -325,13 +324,7 @@ def _private_properties(channel: Channel, properties: Properties) -> Properties:
             return properties.with_headers(dict(headers))
         properties.checked = True
         return properties
-    try:
-        encoded = encode_properties(properties)
-    except (TypeError, ValueError) as error:
-        if not isinstance(headers or {}, Mapping):
-            raise
-        raise_or_warn_unencodable(channel, error)
-        return properties.with_headers(headers and dict(headers))
+    encoded = encode_properties(properties)
     if headers:
         properties = properties.with_headers(copy_table(headers))
     else:
@@ -339,16 +332,6 @@ def _private_properties(channel: Channel, properties: Properties) -> Properties:
     if is_logged:
         properties.encoded = encoded
     return properties
-
-
-def raise_or_warn_unencodable(channel: Channel, error: Exception) -> None:
-    """Raise an encoding error, or only warn if the value never reaches a socket or the disk."""
-    if not channel._is_in_memory:
-        raise error
-    warn_user(
-        f"{error}: only an in-memory broker accepts this value; a server or a broker with a data "
-        "directory would reject it"
-    )
 
 
 def validate_publish(

@@ -351,7 +351,7 @@ def _annotated(added: dict[Any, Encoded], headers: dict[str, Any], message: Mess
         raise ResourceError(f"message annotations would exceed {MAX_ANNOTATIONS_SIZE} bytes")
     properties = message.properties.with_headers({**message.headers, **headers})
     made = copy_message(message, AMQP1Properties.of(properties, stored.packed()))
-    with suppress(*ENCODING_ERRORS):  # an in-memory broker accepts headers that 0-9-1 cannot encode
+    with suppress(*ENCODING_ERRORS):  # an in-process consumer can set any header value
         encode_properties_cached(made.properties)
         made.properties.checked = True
     return made

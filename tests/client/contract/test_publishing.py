@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -73,6 +74,16 @@ def test_compression_adds_a_header_to_a_copy_of_the_headers(channel):
     message = take(channel)
     assert message.headers == {"list": [1], "compression": "application/x-gzip"}
     assert message.payload == {"a": [1, 2]}
+
+
+def test_a_decompressed_message_can_be_published_again_with_its_headers(channel, publish):
+    publish({"order": 7}, compression="zlib")
+    first = take(channel)
+    for body in (first.payload, first.body, first.body.decode(), zlib.compress(first.body)):
+        content_type = None if body is first.payload else first.content_type
+        publish(body, content_type=content_type, content_encoding="utf-8", headers=first.headers)
+        message = take(channel)
+        assert (message.payload, message.headers) == ({"order": 7}, first.headers)
 
 
 @pytest.mark.core

@@ -6,7 +6,6 @@ import asyncio
 import os
 import subprocess
 import sys
-import warnings
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -96,24 +95,24 @@ def test_a_directory_open_in_the_parent_is_rejected_with_advice(tmp_path: Path) 
 
 
 @pytest.mark.integration
-def test_a_name_used_by_the_parent_is_a_separate_broker_in_the_child_and_warns_once() -> None:
+def test_a_child_cannot_open_a_name_that_its_parent_is_using() -> None:
     def use() -> str:
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
-            for _ in range(2):
-                with Connection("memory://forks") as own:
-                    queue = own.SimpleQueue("jobs")
-                    queue.put("child")
-                    assert queue.get(timeout=5).payload == "child"
-            with Connection("memory://other") as own:
-                own.connect()
-        return " ".join(str(each.message) for each in caught)
+        for connect in (Connection("memory://forks").connect, lambda: asyncio.run(open_async())):
+            with pytest.raises(RuntimeError, match="shared=true.*another name"):
+                connect()
+        for name in ("closed", "other"):
+            with Connection(f"memory://{name}") as own:
+                own.SimpleQueue("jobs").put("child")
+                assert own.SimpleQueue("jobs").get(timeout=5).payload == "child"
+        return "done"
 
+    async def open_async() -> None:
+        await aio.connect("memory://forks")
+
+    Connection("memory://closed").connect().close()
     with Connection("memory://forks") as connection:
         connection.connect()
-        output = run_in_fork(use)
-    assert output.count("memory://") == 1
-    assert "separate broker" in output
+        assert run_in_fork(use) == "done"
 
 
 def test_an_inherited_asyncio_connection_reports_the_same_error(url: str) -> None:

@@ -17,7 +17,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from minibroker import Broker, Properties
-from minibroker.common.advice import UsageWarning
 from minibroker.wire.fields import FarTimestamp
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.transport.property_records import (
@@ -124,23 +123,12 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
         ({"headers": {1: 2}}, "field name 1 in a table is not a string"),
     ],
 )
-def test_an_unencodable_value_warns_in_memory_and_is_rejected_elsewhere(
+def test_an_unencodable_value_is_rejected_on_every_url(
     urls: list[str], values: dict[str, Any], expected: str
 ) -> None:
-    memory, *others = urls
-    for url in others:
+    for url in urls:
         with Connection(url) as connection, pytest.raises((TypeError, ValueError), match=expected):
             connection.Producer().publish(b"", routing_key="nobody", **values)
-    with Connection(memory) as connection:
-        queue, producer = Queue("q")(connection.default_channel), connection.Producer()
-        queue.declare()
-        for more in ({}, {}, {"timestamp": 1}):
-            with pytest.warns(UsageWarning, match=expected) as caught:
-                producer.publish(b"", routing_key="q", **{**more, **values})
-            assert [each.filename for each in caught] == [__file__]
-            message = queue.get(no_ack=True)
-            received = {**message.properties, "headers": message.headers}
-            assert {name: received[name] for name in values} == values
 
 
 @pytest.mark.integration
@@ -160,7 +148,7 @@ def test_arguments_are_converted_as_headers_are(urls: list[str]) -> None:
     odd = Queue("odd", consumer_arguments={"x-on": date(2024, 1, 1)})
     with (
         Connection("memory://") as connection,
-        pytest.warns(UsageWarning, match="field 'x-on': .* is not an AMQP field value"),
+        pytest.raises((TypeError, ValueError), match="field 'x-on': .* is not an AMQP field value"),
         connection.Consumer(odd, callbacks=[print]),
     ):
         pass

@@ -25,6 +25,7 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.typed_values import Byte, Float, RawLongString
 
 from ...support.invariants import check_invariants
+from ...support.unchecked import unchecked
 from .. import pair
 from ..mqtt.mqtt_pair import Device
 from .amqp1_pair import Client, condition
@@ -182,10 +183,9 @@ def nested_in_itself():
     return value
 
 
-@pytest.mark.filterwarnings("ignore:.*only an in-memory broker accepts")
 @pytest.mark.parametrize("value", [object(), 1 << 70, "\ud800", nested_in_itself()], ids=type)
 def test_a_header_that_no_protocol_can_encode_does_not_block_the_queue(client, channel, value):
-    channel.publish("", "q", b"1", Properties(headers={"x-a": value}))
+    channel.publish("", "q", b"1", unchecked(headers={"x-a": value}))
     channel.publish("", "q", b"2")
     client.receiver("/queues/q", credit=1)
     client.read()
@@ -193,10 +193,9 @@ def test_a_header_that_no_protocol_can_encode_does_not_block_the_queue(client, c
     assert "dropped" in dict(client.outlet.events)
 
 
-@pytest.mark.filterwarnings("ignore:.*only an in-memory broker accepts")
 def test_a_header_that_only_amqp_1_0_can_encode_survives_a_modified_outcome(client, channel):
     channel.declare_queue("jobs", durable=True, arguments={"x-queue-type": "quorum"})
-    channel.publish("", "jobs", b"1", Properties(headers={"large": 1 << 63}))
+    channel.publish("", "jobs", b"1", unchecked(headers={"large": 1 << 63}))
     client.receiver("/queues/jobs")
     client.settle(0, Modified(message_annotations={Symbol("x-a"): 1}))
     assert len(client.bodies()) == 2

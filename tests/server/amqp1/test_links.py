@@ -32,6 +32,7 @@ from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Array, Described, Symbol
 from minibroker.wire.typed_values import Long
 
+from ...support.unchecked import unchecked
 from .amqp1_pair import Client, condition
 
 if TYPE_CHECKING:
@@ -634,8 +635,7 @@ def test_only_an_int_sets_the_consumer_priority(client, channel, priority, serve
 
 
 def test_an_unencodable_message_uses_no_credit(client, channel):
-    with pytest.warns(UserWarning, match="only an in-memory broker"):
-        channel.publish("", "q", b"1", Properties(headers={"odd": object()}))
+    channel.publish("", "q", b"1", unchecked(headers={"odd": object()}))
     channel.publish("", "q", b"2")
     client.receiver("/queues/q", credit=1)
     client.read()

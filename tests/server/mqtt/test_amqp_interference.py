@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -18,6 +17,7 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.mqtt import MQTT5, Reason
 
 from ...support.invariants import check_invariants
+from ...support.unchecked import unchecked
 from .mqtt_pair import Device
 
 TEXTS = ["", "a", "a.b", "#", "a.+", "*", "a\0", "a\n", "\x1b[2J", "\uffff", "\ud800", "device"]
@@ -66,7 +66,7 @@ DECLARATIONS = [
 
 def any_properties(random):
     headers = {name: random.choice(VALUES) for name in random.sample(HEADERS, random.randint(0, 4))}
-    return Properties(
+    return unchecked(
         content_type=random.choice([None, random.choice(VALUES)]),
         correlation_id=random.choice([None, random.choice(VALUES)]),
         expiration=random.choice([None, None, "0", "1", "315360000000"]),
@@ -76,7 +76,7 @@ def any_properties(random):
 
 
 def interfere(channel, random):
-    """Perform one random operation. An in-memory broker accepts even unencodable values."""
+    """Perform one random operation."""
     queue, key = random.choice(QUEUES), random.choice(TEXTS)
     options = {name: random.choice(VALUES) for name in random.sample(OPTIONS, 3)}
     arguments = {"x-mqtt-subscription-opts": random.choice([options, random.choice(VALUES)])}
@@ -90,7 +90,7 @@ def interfere(channel, random):
         lambda: channel.consume(queue, **consumer),
         lambda: channel.delete_queue(queue),
     ]
-    with warnings.catch_warnings(action="ignore"), suppress(AMQPError, TypeError, ValueError):
+    with suppress(AMQPError, TypeError, ValueError):
         random.choices(operations, (6, 4, 3, 3, 1, 1, 1))[0]()
 
 
@@ -151,9 +151,8 @@ def test_no_value_of_an_internal_header_ends_the_connection(make_broker, name, q
     device.subscribe("a", options=8)
     device.publish("a", b"", 0, retain=True)
     for value in VALUES:
-        properties = Properties(delivery_mode=2, headers={conversion.TOPIC: "a", name: value})
-        with warnings.catch_warnings(action="ignore"):
-            channel.publish("", queue, b"odd", properties)
+        properties = unchecked(delivery_mode=2, headers={conversion.TOPIC: "a", name: value})
+        channel.publish("", queue, b"odd", properties)
         receive_all(device, device.subscribe("#"))
     assert b"next" in receive_all(device, device.publish("a", b"next"))
 

@@ -95,8 +95,17 @@ class NativeChannel(ProtocolChannel):
         """The encoded ACK frame, up to its two tags."""
 
     def encode(self, properties: Properties) -> bytes:
-        """Encode properties as msgpack, and cache the result on the instance."""
-        return pack_properties(properties)
+        """Encode properties as msgpack, and cache the result on the instance.
+
+        Raises `ValueError` if they may not fit in a frame together with a body, which would make
+        the broker close the connection.
+        """
+        data = properties.packed or pack_properties(properties)
+        if len(data) > (limit := self.connection.max_properties_size):
+            raise ValueError(
+                f"properties and headers take {len(data)} bytes, but only {limit} fit in a frame"
+            )
+        return data
 
     # -- Publishing
 
@@ -128,7 +137,7 @@ class NativeChannel(ProtocolChannel):
             and names.isascii()
         ):
             _check_route(exchange, routing_key)
-        route = [exchange, routing_key, properties.packed or pack_properties(properties), mandatory]
+        route = [exchange, routing_key, self.encode(properties), mandatory]
         size, confirming = len(body), self.confirming
         if connection.directory_id and (
             role := role_in(connection.directory_id, routing_key, size)
@@ -249,6 +258,11 @@ class NativeChannel(ProtocolChannel):
             complete(body.whole())
 
 
+def _max_properties_size(frame_max: int) -> int:
+    """Return the bytes that are left in a frame beside the largest body without PART frames."""
+    return max(frame_max - FRAME_RESERVE - BATCH, frame_max // 2)
+
+
 def _check_route(exchange: str, routing_key: str) -> None:
     check_names(exchange, routing_key)
     for name in (exchange, routing_key):
@@ -286,6 +300,7 @@ class NativeConnection(ProtocolConnection):
         self._reader = Reader(2 * FRAME_MAX)
         self._protocol_header = b""
         self.frame_max = FRAME_MAX
+        self.max_properties_size = _max_properties_size(FRAME_MAX)
         self._routes: dict[tuple[str, str, bytes], Route] = {}
         self._credit: int = address.options.get("credit", CREDIT_SIZE)
         self._taken = 0
@@ -437,6 +452,7 @@ class NativeConnection(ProtocolConnection):
     def _open(self, info: dict[str, Any]) -> None:
         """Handle OPEN: apply the negotiated limits and complete the handshake."""
         self.frame_max = info["frame_max"]
+        self.max_properties_size = _max_properties_size(self.frame_max)
         self.heartbeat = info["heartbeat"]
         self._reader.limit = max(2 * self.frame_max, self.frame_max + FRAME_RESERVE)
         self.opened.succeed(self)

@@ -6,7 +6,6 @@ import kombu
 import pytest
 from botocore.client import BaseClient
 
-from minibroker.common.advice import UsageWarning
 from minibroker_client import Connection, Producer, aio
 from minibroker_client.backends.sqs.messages import decode_message, encode_entry
 
@@ -128,19 +127,21 @@ def test_attributes_do_not_displace_the_properties(names):
 
 
 @pytest.mark.parametrize("publish", [publish_blocking, publish_prepared, publish_with_asyncio])
-def test_a_broker_delivers_the_attributes_and_warns_about_the_delay(publish):
+def test_a_broker_delivers_the_attributes_and_rejects_a_delay(publish):
     url = f"memory://sqs-arguments-{publish.__name__}"
     with Connection(url) as connection:
         queue = connection.SimpleQueue("q", no_ack=True)
-        with pytest.warns(UsageWarning, match="DelaySeconds is ignored by brokers"):
-            publish(url, {}, DelaySeconds=60, message_attributes=ATTRIBUTES)
+        for delay in ({"DelaySeconds": 60}, {"delay_seconds": 0.5}):
+            with pytest.raises(ValueError, match=r"JobClient.send\(delay=\)"):
+                publish(url, {}, **delay)
+        publish(url, {}, DelaySeconds=0, message_attributes=ATTRIBUTES)
         assert queue.get_nowait().headers["x-message-attributes"] == ATTRIBUTES
 
 
 @pytest.mark.parametrize("delay", [-1, "soon", float("inf")])
-def test_an_invalid_delay_is_ignored_with_a_warning(delay):
-    with pytest.warns(UsageWarning, match="non-negative number"):
-        assert Producer(None).prepare("job", DelaySeconds=delay).properties["headers"] is None
+def test_an_invalid_delay_is_rejected(delay):
+    with pytest.raises(ValueError, match="non-negative number"):
+        Producer(None).prepare("job", DelaySeconds=delay)
 
 
 @pytest.mark.parametrize("attributes", [["a"], {"a": "b"}, {"a": {**NUMBER, "StringValue": 7}}])

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker import Broker
+from minibroker import Broker, Properties
 from minibroker.model.flow_control import MEMORY
 from minibroker.wire.amqp.spec import (
     ChannelCloseOk,
@@ -230,6 +230,15 @@ def test_long_names_and_unencodable_values_are_rejected_by_the_client(
     with pytest.raises(ValueError, match="priority"):
         channel.properties({"priority": 256})
     assert channel.call(QueueDeclare("q", passive=True)) == ("q", 0, 0)
+
+
+def test_oversized_headers_are_rejected_by_the_client(pair: Pair, channel: ProtocolChannel) -> None:
+    record = Properties(headers={"context": "x" * 1_000_000})
+    for _ in range(2):  # the second publish finds the cached encoding
+        with pytest.raises(ValueError, match="fit in a frame"):
+            channel.publish("", "q", bytes(60_000), record)
+    channel.publish("", "q", bytes(60_000), channel.properties({"headers": {"a": "x" * 100_000}}))
+    assert channel.call(QueueDeclare("q", passive=True)) == ("q", 1, 0)
 
 
 def test_publish_waits_while_the_broker_is_blocking(
