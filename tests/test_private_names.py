@@ -84,7 +84,7 @@ ON_INSTANCES = {
     "freezer": "undo_changes",
     "lock": "_is_owned" + " _at_fork_reinit" * (sys.platform != "win32"),
     "multiprocessing_process": "_config _parent_pid",
-    "nats_client": "_reading_task _send_unsubscribe _server_info _transport._io_writer",
+    "nats_client": "_reading_task _send_unsubscribe _server_info _tls_required",
     "nats_subscription": "_id",
     "pika_connection": "_connection.ioloop _ioloop_thread",
     "pytestconfig": "_get_unknown_ini_keys _parser._inidict",
@@ -258,7 +258,6 @@ def multiprocessing_process():
 def nats_client():
     client = require_module("nats").NATS()
     assert client._transport is None  # `connect` creates it
-    client._transport = require_module("nats.aio.transport").TcpTransport()
     return client
 
 

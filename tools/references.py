@@ -49,7 +49,7 @@ Pass these options as `transport_options={…}` to `Connection`, `aio.connect`, 
 link, or [in the URL](#options-in-urls).
 
 Each transport reads only its own options, so one dict can serve several backends. An unknown option
-causes a `UsageWarning`, unless you use a [custom transport](../backends/writing-a-transport.md).
+raises `ValueError`, unless you use a [custom transport](../backends/writing-a-transport.md).
 Numbers and booleans may be strings, such as `"30"` or `"true"`.
 
 ## Options
@@ -66,7 +66,8 @@ connection. `connect_timeout` and the other options apply only to their URL.
   need `envelope`.
 - Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`.
   MongoDB passes an unknown name to pymongo, and PostgreSQL to libpq.
-- A parameter without a value is ignored with a warning.
+- A parameter without a value is ignored with a warning. If it selects the queues or enables TLS, it
+  raises `ValueError`.
 - `as_uri()` omits `heartbeat`, the connect timeout and the `ssl_*` parameters. Use `clone()` to
   copy a connection.
 
@@ -84,13 +85,15 @@ applies. An option that is overridden for all URLs causes a `UsageWarning`.
 
 ## TLS
 
+`ssl=True` verifies the server's certificate and host name.
 The keys of the `ssl` dict are {tls_keys}.
 In a URL, use `ssl=true`, `ssl_ca_certs`, `ssl_certfile`, `ssl_keyfile`, `ssl_cert_reqs` and
 `ssl_check_hostname`.
 
 Redis accepts redis-py's `ssl_*` arguments instead of `context` and `server_hostname`. With
 Sentinel, `ssl` applies to the master, and `sentinel_kwargs` to Sentinel itself. These backends
-support only some keys, and warn about the rest:
+support only some keys. A misspelled key or a `context` raises `ValueError`, and the rest
+cause a warning:
 """
 ENTRY_POINTS = """
 ## Differences between entry points
@@ -106,7 +109,13 @@ These options are ignored with a `UsageWarning`:
 KOMBU_OPTIONS = """
 ## Ignored Kombu options
 
-These Kombu options are ignored with a `UsageWarning`:
+These Kombu options cannot affect where a message goes, and are ignored with a `UsageWarning`:
+"""
+REJECTED_OPTIONS = """
+## Rejected Kombu options
+
+Ignoring these options could lose, misdirect or expose messages, so they raise `ValueError`. So do
+{names} without `envelope="kombu"` or `prefix`.
 """
 SERVE = """
 ## minibroker serve
@@ -172,10 +181,10 @@ These policy keys are accepted but have no effect, because MiniBroker is a singl
 def transport_options() -> str:
     """Return the page on transport options."""
     head = _head("Transport options", "`client/minibroker_client/settings/`")
-    read, unread = (
-        _table("Option|Transports|Description", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
-        _table("Options|Transports|Reason", _merged(map(_transport_option, IGNORED_KOMBU_OPTIONS))),
-    )
+    read = _table("Option|Transports|Description", map(_transport_option, OPTIONS_OF_TRANSPORTS))
+    unread = KOMBU_OPTIONS + _kombu_options(essential=False)
+    names = _names(each.name for each in OPTIONS_OF_TRANSPORTS if each.essential)
+    unread += REJECTED_OPTIONS.format(names=names) + _kombu_options(essential=True)
     urls = IN_URLS.format(secrets=_names(sorted(SECRETS)), tls_keys=_names(sorted(TLS_OPTIONS)))
     tls = _table(
         "Transport|Keys", ((f"`{name}`", _names(keys)) for name, keys in SUPPORTED_KEYS.items())
@@ -186,7 +195,12 @@ def transport_options() -> str:
         for each in entry.exclusions
     )
     ignored = _table("Options|Entry point|Reason", _merged(exclusions))
-    return f"{head}{TRANSPORTS}{read}{urls}{tls}{ENTRY_POINTS}{ignored}{KOMBU_OPTIONS}{unread}"
+    return f"{head}{TRANSPORTS}{read}{urls}{tls}{ENTRY_POINTS}{ignored}{unread}"
+
+
+def _kombu_options(essential: bool) -> str:
+    options = [each for each in IGNORED_KOMBU_OPTIONS if each.essential == essential]
+    return _table("Options|Transports|Reason", _merged(map(_transport_option, options)))
 
 
 def _merged(rows: Iterable[tuple[str, str, str]]) -> list[tuple[str, str, str]]:

@@ -11,7 +11,7 @@ REQUIREMENTS = {
     "brotli": ("brotli>=1.2",),
     "management": ("anyio>=4", "PyYAML>=6.0.1", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
     "mongodb": ("pymongo>=4.10",),
-    "nats": ("nats-py>=2.13,<3", "nkeys>=0.2.1"),
+    "nats": ("nats-py>=2.17,<3", "nkeys>=0.2.1"),
     "postgresql": ("psycopg[binary]>=3.2.3",),
     "redis": ("redis>=5.1,<9",),
     "sqs": ("boto3>=1.36",),

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 
-from .urls import mask_libpq_secrets
+from .urls import mask_query_secrets
 
 MAX_MESSAGE_LENGTH = 1000
 """The number of characters beyond which `safe_message` omits the middle of a message."""
 _URL_PASSWORD = r"""(?x)(://[^:/@\s\[]*:)
         (?!\d+(?:[^\w@\s][^@\s]*)?(?:\s|$))  # a port
         (?:[^@]*(?:@[^@\s]*)*(?=@)|\S+)     # up to the last @, unless the URL was cut off"""
-_SECRET_FIELD = r"""(?xi)((?:\{|,[ ])'[\w-]{0,30}(?:pass|secret|token)[\w-]{0,30}':[ ])
+_NATS_TOKEN = r"(?i)(nats://)[^:/@\s]+(?=:?@)"
+_SECRET_FIELD = r"""(?xi)((?:\{|,[ ])'[\w-]{0,30}(?:pass|secret|seed|token)[\w-]{0,30}':[ ])
         (?:'(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^,}]+)"""
 """Matches an entry such as `'password': 'secret'` in the `repr` of a dictionary."""
 
@@ -38,4 +39,7 @@ def safe_message(message: object) -> str:
 
 
 def _masked(text: str) -> str:
-    return re.sub(_SECRET_FIELD, r"\1**", re.sub(_URL_PASSWORD, r"\1**", mask_libpq_secrets(text)))
+    text = mask_query_secrets(text)
+    for secret in (_NATS_TOKEN, _URL_PASSWORD, _SECRET_FIELD):
+        text = re.sub(secret, r"\1**", text)
+    return text

@@ -61,7 +61,9 @@ FAMILIES = {
 }  # fmt: skip
 """The built-in schemes, each with the canonical scheme of its transport."""
 SchemeTest = Callable[[str], bool]
-_LIBPQ_SECRET = r"""((?:^|[?&])(?:(?:ssl)?password|oauth_client_secret|scram_\w+_key)=)[^&\s]+"""
+_SECRET_PARAMETER = r"""(?xi)((?:^|[?&;])
+    (?:[\w.-]{0,30}(?:password|secret|token)|scram_\w+_key|authMechanismProperties)=)[^&\s]+"""
+"""Matches libpq's and pymongo's secrets in a query string."""
 
 
 @dataclass(slots=True)
@@ -70,7 +72,7 @@ class BrokerURL:
 
     scheme: str
     """The scheme, in lower case."""
-    user: str | None = None
+    user: str | None = field(default=None, repr=False)
     password: str | None = field(default=None, repr=False)
     host: str = ""
     """The host, with its case preserved because `memory://` names are case-sensitive.
@@ -80,7 +82,7 @@ class BrokerURL:
     port: int | None = None
     path: str = ""
     """The path, including its leading slash."""
-    query: list[tuple[str, str]] = field(default_factory=list)
+    query: list[tuple[str, str]] = field(default_factory=list, repr=False)
 
     @property
     def vhost(self) -> str:
@@ -95,9 +97,18 @@ def has_own_query(scheme: str) -> bool:
     return scheme.startswith(_DRIVER_QUERY_SCHEMES)
 
 
-def mask_libpq_secrets(text: str, mask: str = "**") -> str:
-    """Mask the secrets that a PostgreSQL URL can have in its query string."""
-    return re.sub(_LIBPQ_SECRET, lambda found: found[1] + mask, text)
+def mask_query_secrets(text: str, mask: str = "**") -> str:
+    """Mask the secrets that a URL can have in its query string, such as a key's password."""
+    return re.sub(_SECRET_PARAMETER, lambda found: found[1] + mask, text)
+
+
+def masked_login(
+    scheme: str, user: str | None, password: object, mask: str = "**"
+) -> tuple[str, str]:
+    """Return the user and password to show. On NATS, a user without a password is a token."""
+    if scheme == "nats" and user and not password:
+        return mask, ""
+    return user or "", mask if password else ""
 
 
 def is_url(text: str) -> bool:
@@ -117,6 +128,9 @@ def split_urls(text: str, is_postgresql: SchemeTest = lambda _: False) -> list[s
         if "?" in piece and is_postgresql(piece.partition("://")[0].lstrip().lower()):
             at = len(piece)  # libpq's parameters may contain `;`
         first, *others = piece[at:].split(";")
+        if "?" in first and any(re.match(r"[\w.-]+=", each) for each in others):
+            # As a failover host, a secret would appear in errors and in DNS queries.
+            raise ValueError("separate a URL's parameters with '&': a ';' starts another URL")
         found += [piece[:at] + first, *others]
     return [each for each in found if each.strip(" ;")] or [text]
 
@@ -253,7 +267,11 @@ def write_url(  # noqa: PLR0913 -- one parameter per URL part
     """
     login = ""
     if user or password:
-        login = quote(user or "", safe="") + (f":{password}" if password else "") + "@"
+        login = (
+            quote(user or "", safe="*" if user == "**" else "")
+            + (f":{password}" if password else "")
+            + "@"
+        )
     if "," not in host:
         host = f"[{host}]" if ":" in host else quote(host, safe="")
     where = f"{host}:{port}" if port else host

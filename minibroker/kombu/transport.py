@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..clock import ManualClock
-from ..common.advice import closest_match, warn_user
+from ..common.advice import closest_match
 from ..common.directory_options import DIRECTORY_OPTIONS
 from ..errors import AMQPError
 from ..version import __version__
@@ -36,6 +36,10 @@ OPTIONS = frozenset({
 """The transport options that this transport or Kombu itself reads."""
 SHARED_OPTIONS = OPTIONS | CONNECTION_OPTIONS | set(DIRECTORY_OPTIONS)
 """The transport options of `minibroker+file://`."""
+SIMILAR_OPTIONS = SHARED_OPTIONS | {
+    "socket_connect_timeout", "socket_timeout",
+}  # fmt: skip
+"""Options that programs pass for other transports, and that resemble this transport's own."""
 
 
 class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hints
@@ -59,12 +63,11 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
             ]
 
 
-def _warn_of_misspelled(options: Mapping[str, Any], known: frozenset[str]) -> None:
-    """Warn about likely typos in option names. Other unknown options are for other transports."""
-    for name in options:
-        suggestion = None if name in known else closest_match(name, known)
-        if suggestion is not None:
-            warn_user(f"unknown transport option {name!r}; did you mean {suggestion!r}?")
+def _reject_misspelled(options: Mapping[str, Any], known: frozenset[str]) -> None:
+    """Raise for a likely typo in an option name. Other unknown options are for other transports."""
+    for name in options.keys() - known - SIMILAR_OPTIONS:
+        if suggestion := closest_match(name, known):
+            raise ValueError(f"unknown transport option {name!r}; did you mean {suggestion!r}?")
 
 
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints
@@ -97,7 +100,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     def __new__(cls, client: Any = None, *_: Any, **kwargs: Any) -> Any:
         """Return a `SharedTransport` for `minibroker+file://`, which Kombu maps to this class."""
         if client is not None and names_directory(client):
-            _warn_of_misspelled(client.transport_options, SHARED_OPTIONS)
+            _reject_misspelled(client.transport_options, SHARED_OPTIONS)
             return SharedTransport(client, **kwargs)
         return super().__new__(cls)
 
@@ -122,7 +125,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
                 it, or this process was forked from the one that owns the broker.
             ValueError: The URL names a server, or an option is misspelled.
         """
-        _warn_of_misspelled(self.client.transport_options or {}, OPTIONS)
+        _reject_misspelled(self.client.transport_options or {}, OPTIONS)
         address = address_of(self.client)
         check_server_url(self.client, address)
         try:

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from minibroker.common import file_urls
-from minibroker.common.advice import UsageWarning
 from minibroker.kombu import shared_transport
 
 kombu: Any = import_module("kombu")
@@ -90,7 +89,7 @@ def test_transport_options_override_the_url_and_fsync_defaults_to_always() -> No
 
 def test_misspelled_option_is_reported() -> None:
     connection = kombu.Connection("minibroker+file://./d", transport_options={"fsinc": "never"})
-    with pytest.warns(UsageWarning, match="did you mean 'fsync'"):
+    with pytest.raises(ValueError, match="did you mean 'fsync'"):
         connect_arguments(connection)
 
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
-from minibroker.common.advice import UsageWarning
 from minibroker.kombu import use
 from minibroker.version import __version__
+from minibroker_client.settings.options import IGNORED_KOMBU_OPTIONS
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
@@ -108,11 +108,11 @@ def test_idle_loop_wakes_regularly_to_check_for_shutdown(connection: Any) -> Non
     loop.close()
 
 
-def test_misspelled_option_warns_but_another_transports_option_does_not() -> None:
-    options = {"confirm_publsh": True, "visibility_timeout": 3600, "connect_timeout": 1}
-    with pytest.warns(UsageWarning, match="did you mean 'confirm_publish'") as caught:
-        kombu.Connection("minibroker://", transport_options=options).connect()
-    assert [each.filename for each in caught] == [__file__]
+def test_misspelled_option_raises_but_another_transports_option_does_not() -> None:
+    options = {each.name: None for each in IGNORED_KOMBU_OPTIONS} | {"socket_connect_timeout": 1}
+    kombu.Connection("minibroker://", transport_options=options).connect().close()
+    with pytest.raises(ValueError, match="did you mean 'confirm_publish'"):
+        kombu.Connection("minibroker://", transport_options={"confirm_publsh": True}).connect()
 
 
 # -- inspecting the broker

@@ -28,8 +28,7 @@ from minibroker.wire.amqp import encode_table
 from ..connection import Connection
 from ..network.dialling import TLS_OPTIONS
 from ..settings.entry_points import BRIDGE
-from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, families_of
-from ..settings.parameters import QUERY_PARTS, Parameters, destinations
+from ..settings.parameters import Parameters, destinations
 from ..settings.records import RetrySettings
 from ..settings.resolving import resolve_options, settings_for
 from ..settings.spelling import suggest_keywords
@@ -51,7 +50,6 @@ HEARTBEAT = 6
 """The default heartbeat interval, in seconds. A dead network is detected after two intervals."""
 DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
-_SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.schemes.split())
 """The URL schemes for which all transport options are known, and can be validated."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
@@ -249,9 +247,9 @@ class BridgeLink:
     """Seconds between measurements of the lag, the number of messages waiting at the source. An
     idle link measures it at most every 10 seconds.
     """
-    source_options: Mapping[str, Any] = field(default_factory=dict)
+    source_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The `transport_options` for the connection to the source."""
-    target_options: Mapping[str, Any] = field(default_factory=dict)
+    target_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The `transport_options` for the connection to the target."""
 
     def __post_init__(self) -> None:
@@ -280,7 +278,7 @@ class BridgeLink:
                 connection = self._checked_connection(side, where, options)
             except (ValueError, ImportError) as error:
                 raise ValueError(f"{side}: {error}") from None
-            digest.update(connection.as_uri().encode())
+            digest.update(connection.parameters.stable_uri().encode())
             if side == "to" and not connection.capabilities.confirms:
                 raise ValueError(
                     f"to: {connection.as_uri()} does not support publisher confirms, which a "
@@ -317,7 +315,7 @@ class BridgeLink:
         base = Parameters(None, transport="amqp" if urls else "memory", broker=broker)
         base = base.with_options(options)
         endpoints = [base.with_url(url) for url in urls] or [base]
-        _check_options(endpoints, options)
+        _check_tls_options(endpoints, options)
         options = resolve_options(options, endpoints, warn)
         if warn:
             BRIDGE.check(options, settings_for(options, endpoints))
@@ -385,18 +383,8 @@ def _check_mqtt_side(side: str, endpoints: list[Parameters], options: Mapping[st
             warn_user("the option 'state_expiry' is ignored: it applies only to an MQTT 5 source")
 
 
-def _check_options(endpoints: list[Parameters], options: Mapping[str, Any]) -> None:
-    """Raise `ValueError` for an unknown transport option or TLS option.
-
-    Transport options of third-party transports are not checked, because their names are not known.
-    """
-    families = families_of(*(each.transport for each in endpoints))
-    if families <= _SCHEMES:
-        supported = [option.name for option in OPTIONS if option.is_for_any(families)]
-        for name in options:
-            if not any(name == option.name for option in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)):
-                hint = did_you_mean(str(name), [*supported, *QUERY_PARTS])
-                raise ValueError(f"unknown option {name!r}{hint}")
+def _check_tls_options(endpoints: list[Parameters], options: Mapping[str, Any]) -> None:
+    """Raise `ValueError` for an unknown TLS option."""
     for given in (options.get("ssl"), *(endpoint.ssl for endpoint in endpoints)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:

@@ -12,7 +12,7 @@ from minibroker.common.file_urls import file_url
 from minibroker.common.lazy_imports import LazyModule
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.common.unix_sockets import unix_socket
-from minibroker.common.urls import write_url
+from minibroker.common.urls import masked_login, write_url
 from minibroker.common.userfiles import check_readable
 
 from ..transport.base import Address
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 else:
     connecting = LazyModule("minibroker.shared.connecting")
 
-MASK = "**"
 TLS_OPTIONS = frozenset({
     "ca_certs", "cert_reqs", "certfile", "check_hostname", "context", "keyfile", "password",
     "server_hostname",
@@ -31,12 +30,12 @@ TLS_OPTIONS = frozenset({
 
 
 def masked_url(address: Address) -> str:
-    """Return the URL of an address with its password masked."""
+    """Return the URL of an address with its password or token masked."""
     if address.is_shared_directory:
         return f"{file_url(address.hostname or '')}?{address.query}"
     return write_url(
         address.transport, address.hostname or "localhost", address.port, address.virtual_host,
-        address.userid, MASK if address.password else "",
+        *masked_login(address.transport, address.userid, address.password),
     )  # fmt: skip
 
 

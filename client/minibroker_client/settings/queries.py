@@ -38,6 +38,7 @@ are in the default queues, so applying the option would hide them.
 """
 DATA_LOCATIONS = _NAMING_OPTIONS | {"client_id", "domain", "master_name"}
 """The options that select where or how messages are stored."""
+_ESSENTIAL = DATA_LOCATIONS | {"is_secure", "ssl", "tls"}
 
 
 def is_for_driver(scheme: str, name: str) -> bool:
@@ -106,11 +107,16 @@ def why_not_in_url(scheme: str, name: str) -> str:
 
 
 def discarded_parameters(scheme: str, url: str, is_shared_directory: bool) -> Iterator[str]:
-    """Yield a warning for each parameter that parsing accepts, but does not pass on."""
+    """Yield a warning for each parameter that parsing accepts, but does not pass on.
+
+    Raises `ValueError` if that parameter selects the queues or enables TLS.
+    """
     # Nothing in a password may be mistaken for a name, which the warning would show.
     pairs = _PARAMETER.findall(url.strip().rpartition("@")[2])
     last, known = {name: text for name, text in pairs if text}, options_for_urls(scheme)
     for name, text in pairs:
+        if name in _ESSENTIAL and text != last.get(name):
+            raise ValueError(f"the URL parameter {name!r} must have exactly one value")
         ignored = f"the URL parameter {name!r} is ignored"
         if not text:
             yield f"{ignored}: it has no value"
@@ -125,9 +131,9 @@ def discarded_parameters(scheme: str, url: str, is_shared_directory: bool) -> It
 def query_warnings(scheme: str, query: str, has_envelope: bool) -> Iterator[str]:
     """Yield a warning for each parameter that a URL accepts but that has no effect."""
     family, known = family_of(scheme), options_for_urls(scheme)
-    for name, _ in parse_qsl(query):
+    for name, value in parse_qsl(query):
         if name in known:
-            if text := ignored_option_warning(name, {family}, has_envelope):
+            if text := ignored_option_warning(name, value, {family}, has_envelope):
                 yield text
         elif family == "mongodb" and name.lower() in _MONGODB_TIMEOUTS:
             yield f"the URL parameter {name!r} is ignored: use `connect_timeout` instead"

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from minibroker.common.urls import is_url, read_url, write_url
+from minibroker.common.urls import is_url, masked_login, read_url, write_url
 
 from ..settings.parameters import MASK, parse_ssl_cert_reqs, parse_url
 from ..transport import is_postgresql
@@ -60,8 +60,11 @@ def as_url(  # noqa: PLR0913 -- the parts of a URL
     mask: str = MASK,
 ) -> str:
     """Build a URL from its components. With `sanitize`, replace the password with `mask`."""
-    shown = password and (mask if sanitize else safequote(password))
-    return write_url(scheme, host or "", port, path or "", user, shown or "")
+    if sanitize:
+        user, password = masked_login(scheme, user, password, mask)
+    else:
+        password = safequote(password or "")
+    return write_url(scheme, host or "", port, path or "", user, password)
 
 
 def sanitize_url(url: str, mask: str = MASK) -> str:

@@ -317,11 +317,14 @@ def test_a_predefined_queue_needs_no_declaration(system, envelope, name):
 
 @pytest.mark.parametrize("system", ["moto"], indirect=True)
 def test_settings_of_predefined_queues_that_cannot_apply_cause_a_warning(system, caplog):
-    queues = {"a": {"url": "a.fifo"}, "b": {"region": "us-east-1", "backoff_policy": {}}}
+    queues = {"a": {"url": "a.fifo"}, "b": {"region": "us-east-1", "backoff_policy": {1: 10}}}
     system.options = {"predefined_queues": queues}
-    with pytest.warns(UserWarning, match="backoff_policy, region|deletes|FIFO") as caught:
+    with pytest.raises(ValueError, match="backoff_policy"):
+        system.connect().connect()
+    del queues["b"]["backoff_policy"]
+    with pytest.warns(UserWarning, match="region|FIFO") as caught:
         system.connect().default_channel.queue_declare("a.dead", auto_delete=False)
-    assert len(caught) == 3
+    assert len(caught) == 2
     assert "queue 'a.dead' cannot be used" in caplog.text
 
 

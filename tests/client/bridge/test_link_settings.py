@@ -127,8 +127,8 @@ def test_retry_delays_follow_the_settings() -> None:
             {"queue_arguments": {"x-dead-letter-exchange": ""}, "unfit": "dead-letter"},
             "dead-lettered messages would return to 'q'",
         ),
-        ({"target_options": {"sssl": True}}, "to: unknown option 'sssl'; did you"),
-        ({"source_options": {"colour": 1}}, "from: unknown option 'colour'"),
+        ({"target_options": {"sssl": True}}, "to: unknown transport option 'sssl'"),
+        ({"source_options": {"colour": 1}}, "from: unknown transport option 'colour'"),
         (
             {"target": "amqps://h/", "target_options": {"ssl": {"ca_cert": "x"}}},
             "to: unknown TLS option 'ca_cert'; did you mean 'ca_certs'?",

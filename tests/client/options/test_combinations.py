@@ -53,7 +53,7 @@ def link_to(url, transport_options=None):
         ("sqs://h?max_retries=1", "max_retries", 2, 1),
         ("sqs://h?connect_timeout=1", "connect_timeout", 2, 1),
         ("sqs://h?is_secure=false", "ssl", True, True),
-        ("amqp://h?ssl_certfile=me.pem", "ssl", CA, {"certfile": "me.pem"}),
+        ("amqp://h?ssl_ca_certs=own.pem", "ssl", CA, {"ca_certs": "own.pem"}),
     ],
 )
 def test_a_conflict_warns_once_and_copies_resolve_it_alike(url, name, given, expected):
@@ -80,16 +80,10 @@ def test_an_option_is_the_default_for_the_urls_that_omit_it():
         ("memory://?heartbeat=5", {}, "heartbeat"),
         ("file:unused?ssl_ca_certs=ca.pem", {}, "ssl_ca_certs"),
         ("amqps://h?ssl=false", {}, "ssl"),
-        ("amqp://h", {"ssl": True, "is_secure": False}, "ssl"),
-        pytest.param(
-            "redis+socket:///unused", {"ssl": True}, "ssl", marks=requires("Unix sockets")
-        ),
-        ("azureservicebus://a:b@h?UseDevelopmentEmulator=true", {"ssl": True}, "ssl"),
         ("azureservicebus://a:b@h?ssl_cert_reqs=none", {}, "cert_reqs"),
         ("sqs://h?ssl_check_hostname=false", {}, "check_hostname"),
-        ("sqs://h", {"ssl": {"context": CONTEXT}}, "context"),
         ("mongodb://h", {"ssl": {"server_hostname": "db"}}, "server_hostname"),
-        ("amqp://h", {"ssl": {"context": CONTEXT, **CA}}, "ca_certs"),
+        ("amqp://h", {"ssl": {"context": CONTEXT, "check_hostname": True}}, "check_hostname"),
         ("nats://h?ssl_keyfile=me.key", {}, "keyfile"),
         ("mongodb://h/?connectTimeoutMS=5", {}, "connectTimeoutMS"),
         (
@@ -111,9 +105,33 @@ def test_an_option_without_effect_in_its_context_warns(url, options, name):
             create(url, transport_options=options)
 
 
+@pytest.mark.parametrize(
+    ("url", "options", "name"),
+    [
+        ("amqp://h", {"ssl": True, "is_secure": False}, "is_secure"),
+        pytest.param(
+            "redis+socket:///unused", {"ssl": True}, "ssl", marks=requires("Unix sockets")
+        ),
+        ("azureservicebus://a:b@h?UseDevelopmentEmulator=true", {"ssl": True}, "ssl"),
+        ("sqs://h", {"ssl": {"context": CONTEXT}}, "context"),
+        ("mongodb://h", {"ssl": {"ca_cert": "ca.pem"}}, "ca_cert"),
+        ("amqp://h", {"ssl": {"context": CONTEXT, **CA}}, "ca_certs"),
+        ("amqp://h?ssl=", {}, "ssl"),
+        ("redis://h?prefix=", {}, "prefix"),
+        ("redis://h?prefix=a&prefix=b", {}, "prefix"),
+        ("redis://h?global_keyprefix=a", {}, "global_keyprefix"),
+        ("sqs://h", {"sts_role_arn": "arn"}, "sts_role_arn"),
+    ],
+)
+def test_an_option_that_is_unsafe_to_ignore_raises(url, options, name):
+    for create in (Connection, aio.connect, link_to):
+        with pytest.raises(ValueError, match=repr(name)):
+            create(url, transport_options=options)
+
+
 @requires("Unix sockets")
 def test_a_clone_for_another_url_is_checked_again():
-    with pytest.warns(UsageWarning, match="'ssl' is ignored"):
+    with pytest.raises(ValueError, match="remove 'ssl'"):
         Connection("redis://h", ssl=True).clone(hostname="redis+socket:///unused")
 
 
@@ -191,6 +209,7 @@ def test_as_uri_retains_the_options_in_a_url(scheme):
 
 def test_enabling_tls_again_retains_the_certificates():
     assert Connection("amqp://h?ssl=true", ssl=CA).ssl == CA
+    assert Connection("amqp://h?ssl_certfile=me.pem", ssl=CA).ssl == {**CA, "certfile": "me.pem"}
     assert Connection("sqs://h", ssl=CA, transport_options={"is_secure": True}).ssl == CA
 
 
@@ -201,16 +220,16 @@ def test_ssl_check_hostname_accepts_the_usual_booleans(text, value):
 
 @pytest.mark.usefixtures("third_party_server")
 def test_nats_does_not_silently_connect_without_tls():
-    with pytest.raises((UsageWarning, ConnectionForced), match="(?i)ssl|tls|secure"):
+    with pytest.raises(ConnectionForced, match="(?i)ssl|tls|secure"):
         Connection(shared_server("nats").url, ssl=True).connect()
 
 
 @pytest.mark.usefixtures("third_party_server")
-def test_sqs_warns_if_boto3_selects_an_endpoint_without_tls(monkeypatch):
+def test_sqs_raises_if_boto3_selects_an_endpoint_without_tls(monkeypatch):
     server = shared_server("moto")
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{server.host}:{server.port}")
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
-    with pytest.warns(UsageWarning, match="'ssl' is ignored"):
+    with pytest.raises(ValueError, match="http:// endpoint"):
         Connection("sqs://key:secret@/?create=false", ssl=True).connect().close()
 
 

@@ -216,8 +216,8 @@ def test_a_url_rejects_or_warns_about_an_option_that_it_cannot_contain(entry, ad
 
 @pytest.mark.integration
 @pytest.mark.parametrize("entry", PARSING_ENTRY_POINTS)
-def test_an_ignored_kombu_option_warns(entry, address_from):
+def test_an_ignored_kombu_option_warns_or_raises(entry, address_from):
     for option in (*IGNORED_KOMBU_OPTIONS, *(each for each in OPTIONS if each.envelope)):
         for scheme in schemes_of(option):
-            with pytest.raises(UsageWarning, match=f"{option.name!r} is ignored"):
+            with pytest.raises(ValueError if option.essential else UsageWarning, match=option.name):
                 address_from(entry, scheme, "transport_options", {option.name: 1})

@@ -55,8 +55,15 @@ AMQP = Run("amqp", "test_py_amqp", 49, expected_failures=USES_INTERNALS)
 OTHER_TRANSPORTS = (
     Run("memory", "test_common_part", 29),
     Run("file", "test_common_part", 29),
-    Run("redis", "test_redis", 40, COMMON, expected_failures=REDIS_PY | PRIORITY_ORDER),
+    Run(
+        "redis",
+        "test_redis",
+        40,
+        COMMON,
+        "with_prefix",
+        expected_failures=REDIS_PY | PRIORITY_ORDER,
+    ),
     Run("redis", "test_redis", 8, "RedisPriority", "with_envelope"),
-    Run("sqs", "test_sqs", 22, COMMON),
+    Run("sqs", "test_sqs", 22, COMMON, "with_prefix"),
     Run("mongodb", "test_mongodb", 26),
 )

@@ -75,7 +75,7 @@ def test_kombus_common_tests_pass_on_other_transports(source: Path, tmp_path: Pa
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("plugin", ["as_kombu", "with_envelope"])
+@pytest.mark.parametrize("plugin", ["with_prefix", "with_envelope"])
 def test_kombus_redis_tests_fail_only_for_documented_reasons(
     plugin: str, source: Path, tmp_path: Path
 ) -> None:

@@ -10,11 +10,9 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
-from minibroker.common.advice import warn_user
 from minibroker.common.extras import incompatible_library
 
 from ...network.dialling import masked_url, server_name, tls_context
@@ -102,6 +100,9 @@ class NatsConnection:
 
     async def open(self, address: Address, login: Mapping[str, Any]) -> None:
         """Connect with the given `login_arguments`, and subscribe to an inbox for replies."""
+        if address.ssl and not hasattr(self.client, "_tls_required"):
+            cause = ValueError("before 2.17, it can send the password without TLS")
+            raise incompatible_library(package="nats-py", tested="2.17", cause=cause)
         seconds = address.connect_timeout or REQUEST_TIMEOUT
         try:
             async with asyncio.timeout(seconds):
@@ -132,16 +133,8 @@ class NatsConnection:
             f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
         )
         _check_private_api(self.client, replies)
-        if address.ssl and not self._is_encrypted():
-            warn_user(
-                f"'ssl' is ignored, and the connection to {masked_url(address)} is not encrypted: "
-                "this version of nats-py uses TLS only if the server requires it"
-            )
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._on_closed)
-
-    def _is_encrypted(self) -> bool:
-        return self.client._transport._io_writer.get_extra_info("ssl_object") is not None
 
     async def subscribe_if_permitted(self, subject: str, callback: Callable[..., Any]) -> None:
         """Subscribe to a subject, and ignore the error if the user's permissions forbid it."""
@@ -297,8 +290,7 @@ class NatsConnection:
         """Close the connection."""
         self.mark_lost("the connection is closed")
         async with asyncio.timeout(REQUEST_TIMEOUT / 2):
-            with suppress(AttributeError):  # raised by nats-py 2.14 and older if it never connected
-                await self.client.close()
+            await self.client.close()
 
 
 def status_of(message: Any) -> str:
@@ -322,7 +314,7 @@ def parse_api_reply(answer: Any, operation: str) -> dict[str, Any]:
 def _check_private_api(client: Any, subscription: Any) -> None:
     """Raise `ImportError` if nats-py lacks one of the private names that the driver uses."""
     try:
-        _ = client._reading_task, client._server_info, client._transport._io_writer
+        _ = client._reading_task, client._server_info
         _ = client._send_unsubscribe, subscription._id
     except AttributeError as error:
         raise incompatible_library(package="nats-py", tested="2.17", cause=error) from error

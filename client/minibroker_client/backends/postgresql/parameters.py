@@ -8,6 +8,7 @@ Source: PostgreSQL manual, "Connection Strings" and "SSL Support".
 from __future__ import annotations
 
 import math
+import os
 import re
 import ssl
 from typing import Any
@@ -43,7 +44,8 @@ def libpq_parameters(address: Address) -> dict[str, Any]:
         "connect_timeout": math.ceil(address.connect_timeout or DEFAULT_CONNECT_TIMEOUT),
     }  # fmt: skip
     given = {name: value for name, value in parts.items() if value}
-    return DEFAULTS | given | _query_parameters(address) | _tls_parameters(address)
+    in_url = _query_parameters(address)
+    return DEFAULTS | given | in_url | _tls_parameters(address, in_url)
 
 
 def _split_hosts(address: Address) -> tuple[str, str]:
@@ -66,8 +68,7 @@ def _query_parameters(address: Address) -> dict[str, str]:
     if database := found.pop("database", None):  # asyncpg's name
         found.setdefault("dbname", database)
     if mode := found.pop("ssl", None):  # JDBC has `ssl=true`, and asyncpg `ssl=require`
-        flag = BOOLEANS.get(mode.lower())
-        found.setdefault("sslmode", mode if flag is None else "require" if flag else "disable")
+        found |= _ssl_parameter(mode, found)
     conninfo = import_optional("psycopg", "postgresql").pq.Conninfo
     known = [each.keyword.decode() for each in conninfo.get_defaults()]
     for name in sorted(found.keys() - known):
@@ -77,6 +78,23 @@ def _query_parameters(address: Address) -> dict[str, str]:
             f"nor a parameter of the installed libpq{hint}"
         )
     return found
+
+
+def _ssl_parameter(text: str, others: dict[str, str]) -> dict[str, str]:
+    """Convert `?ssl=`. An explicit `sslmode` takes precedence, unless it makes TLS optional."""
+    flag, mode = BOOLEANS.get(text.lower()), others.get("sslmode")
+    if flag and mode in {"allow", "disable", "prefer"}:
+        raise ValueError(f"postgresql:// URL: ssl=true conflicts with sslmode={mode}")
+    if flag and not mode:
+        return {"sslmode": "verify-full", "sslrootcert": _trusted(others)}
+    return {"sslmode": mode or (text if flag is None else "disable")}
+
+
+def _trusted(in_url: dict[str, str]) -> str:
+    """Return the CA certificates that the URL or libpq's variable names, or else the system's."""
+    named = in_url.get("sslrootcert") or os.environ.get("PGSSLROOTCERT")
+    # The `system` of a libpq from a wheel refers to the machine that built the wheel.
+    return named or ssl.get_default_verify_paths().cafile or "system"
 
 
 def _sqlalchemy_hosts(pairs: list[tuple[str, str]]) -> dict[str, str]:
@@ -94,7 +112,7 @@ def _sqlalchemy_hosts(pairs: list[tuple[str, str]]) -> dict[str, str]:
     return {"host": ",".join(hosts), "port": ",".join(ports)}
 
 
-def _tls_parameters(address: Address) -> dict[str, str]:
+def _tls_parameters(address: Address, in_url: dict[str, str]) -> dict[str, str]:
     """Convert the `ssl` argument, which verifies the server as it does on every transport."""
     if not address.ssl:
         return {}
@@ -105,8 +123,6 @@ def _tls_parameters(address: Address) -> dict[str, str]:
         found.setdefault("sslkey", found["sslcert"])
     if given.get("cert_reqs") == ssl.CERT_NONE:
         return found | {"sslmode": "require"}
-    in_url = dict(parse_qsl(address.query)).get("sslrootcert")
-    # The `system` of a libpq from a wheel refers to the machine that built the wheel.
-    trusted = given.get("ca_certs") or in_url or ssl.get_default_verify_paths().cafile or "system"
+    trusted = given.get("ca_certs") or _trusted(in_url)
     mode = "verify-ca" if given.get("check_hostname") is False else "verify-full"
     return found | {"sslmode": mode, "sslrootcert": trusted}

@@ -71,7 +71,8 @@ class Clients:
             raise ValueError(f"sqs:// {error}") from error
         self.region: str = self.main.meta.region_name
         if address.ssl and not self.endpoint and self.main.meta.endpoint_url.startswith("http:"):
-            warn_user("'ssl' is ignored: boto3's configuration selects an http:// endpoint")
+            self.main.close()
+            raise ValueError("'ssl' enables TLS, but boto3 is configured with an http:// endpoint")
 
     @cached_property
     def polling(self) -> Any:

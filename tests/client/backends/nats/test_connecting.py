@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
 from dataclasses import replace
@@ -8,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.backends.nats import NatsDriver
-from minibroker_client.backends.nats.connection import APIError
+from minibroker_client.backends.nats.connection import APIError, NatsConnection
 from minibroker_client.remote.driver import DriverError
+from minibroker_client.transport.base import Address
 
 from ....support.ports import refusing_port
 from ....support.servers.backends import NatsServer
@@ -32,6 +34,12 @@ def test_a_closed_port_raises_driver_error_immediately() -> None:
         pytest.raises(DriverError, match=rf"nats://127.0.0.1:{port}.*refused|failed"),
     ):
         NatsDriver(address_at(port))
+
+
+def test_tls_requires_a_nats_py_that_never_skips_it() -> None:
+    connection = NatsConnection(client=object())
+    with pytest.raises(ImportError, match="without TLS.*nats-py==2.17"):
+        asyncio.run(connection.open(Address("nats", "127.0.0.1", ssl=True), {}))
 
 
 def test_an_incompatible_nats_py_is_named(address, monkeypatch) -> None:

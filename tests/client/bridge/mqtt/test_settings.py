@@ -62,9 +62,6 @@ def test_mqtts_uses_tls() -> None:
     assert not target_settings().ssl
 
 
-@pytest.mark.filterwarnings(
-    "ignore:unknown transport option:minibroker_client.exceptions.UsageWarning"
-)
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -77,7 +74,7 @@ def test_mqtts_uses_tls() -> None:
             "state_expiry must be a whole number of seconds up to 4294967295, got -1",
         ),
         ({"ssl": 7}, "ssl must be a boolean or a table, got 7"),
-        ({"qos": 2}, "unknown option 'qos'"),
+        ({"qos": 2}, "unknown transport option 'qos'"),
     ],
 )
 def test_an_invalid_option_is_rejected_before_connecting(
