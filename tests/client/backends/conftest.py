@@ -16,6 +16,7 @@ from minibroker_client.backends.core import (
     missing_queues,
     publishing,
     shared,
+    sweeper,
     topology,
     topology_cache,
     write_batch,
@@ -39,8 +40,10 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     parts = topology_cache, write_batch, fetch_scheduler, lease_table, missing_queues
     usage = queue_lifetime, registration, temporary, topology
-    for module in (backend_connection, shared, backend_channel, publishing, expiry, *parts, *usage):
+    core = backend_connection, shared, backend_channel, publishing, expiry, sweeper
+    for module in (*core, *parts, *usage):
         monkeypatch.setattr(module, "time", clock)
+    monkeypatch.setattr(sweeper, "_run", lambda *_: None)  # tests call `run_once` instead
     return clock
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from minibroker.wire.amqp.spec import ConfirmSelect
@@ -17,7 +18,7 @@ from minibroker_client.remote import (
     QueueInfo,
     RemoteTransport,
 )
-from minibroker_client.remote.driver import Put, Refused
+from minibroker_client.remote.driver import Expired, Put, Refused
 from minibroker_client.transport.base import Address, Listener
 
 from ..transport.clients import TransportClient
@@ -166,17 +167,25 @@ class FakeDriver:
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         self._called("lease", *wanted)
-        leased = []
-        for queue, limit in wanted:
-            now = backend_connection.time.monotonic()
-            stored = self.backend.queues[queue]
-            ready = [each for each in stored if each.token is None and each.hidden_until <= now]
-            for each in ready[:limit]:
-                each.token = object()
-                message, expires = each.outgoing.message, each.outgoing.expires
-                leased.append(Leased(queue, each.token, message, each.count, expires, each.due))
-                each.count += 1
-        return leased
+        return [self._take(each) for queue, limit in wanted for each in self._ready(queue)[:limit]]
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        self._called("lease_expired", queue)
+        ready = self._ready(queue)
+        expired = takewhile(lambda each: (each.outgoing.expires or now + 1) <= now, ready[:limit])
+        leased = [self._take(each) for each in expired]
+        rest = ready[len(leased) :]
+        return Expired(leased, rest[0].outgoing.expires if rest else None)
+
+    def _ready(self, queue: str) -> list[Stored]:
+        now, stored = backend_connection.time.monotonic(), self.backend.queues[queue]
+        return [each for each in stored if each.token is None and each.hidden_until <= now]
+
+    def _take(self, stored: Stored) -> Leased:
+        queue, message, expires, _ = stored.outgoing
+        stored.token = object()
+        stored.count += 1
+        return Leased(queue, stored.token, message, stored.count - 1, expires, stored.due)
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         self._called("ack", *(each.message.body for each in leases))

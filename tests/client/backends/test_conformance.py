@@ -154,7 +154,7 @@ def test_the_expiry_sweep_does_not_count_as_a_delivery(backend):
 def test_a_dead_letter_keeps_its_cc_keys(backend, reason):
     connection = backend.connect()
     audit = declared(connection, "audit", Exchange("dead"), routing_key="copy")
-    jobs = declared(connection, "jobs", dead_letter_exchange="dead")
+    jobs = declared(connection, "jobs", dead_letter_exchange="dead", message_ttl=3600)
     options = {"headers": {"CC": ["copy"]}, "expiration": 0 if reason == "expired" else None}
     connection.Producer().publish("job", routing_key="jobs", **options)
     if reason == "rejected":

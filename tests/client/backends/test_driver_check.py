@@ -28,6 +28,9 @@ class Wrapper:
     def __getattr__(self, name):
         return getattr(self.inner, name)
 
+    def lease_expired(self, *arguments):
+        return self.inner.lease_expired(*arguments)
+
 
 @pytest.fixture
 def connect(monkeypatch):

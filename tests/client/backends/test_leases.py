@@ -159,7 +159,7 @@ def test_a_message_that_expired_is_dead_lettered_and_not_delivered(open_client: 
     client = open_client()
     client.channel.call(QueueDeclare("graves"))
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "graves"}
-    client.channel.call(QueueDeclare("q", arguments=arguments))
+    client.channel.call(QueueDeclare("q", arguments={**arguments, "x-message-ttl": 3_600_000}))
     client.publish("q", b"soon", expiration="1")
     client.publish("q", b"later", expiration="60000")
     client.channel.consume("q", client.deliveries.append)

@@ -52,13 +52,17 @@ PROPERTIES = {
         "time": datetime(2024, 1, 2, tzinfo=UTC),
     },
 }
+HOUR = 3_600_000
 QUEUES = {
-    "jobs": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"},
+    "jobs": {
+        "x-dead-letter-exchange": "",
+        "x-dead-letter-routing-key": "dead",
+        "x-message-ttl": 2 * HOUR,
+    },
     "dead": {},
     "urgent": {"x-max-priority": 3},
     "counted": {"x-queue-type": "quorum"},
 }
-HOUR = 3_600_000
 
 
 class ReleasedPeer:

@@ -74,7 +74,7 @@ def sweeps_in_an_hour(client, clock):
     end = clock.seconds + 3600
     while clock.seconds < end:
         clock.sleep(sweep(client.backend.vhost.expiring))
-    return len(client.driver.pop_calls("lease"))
+    return len(client.driver.pop_calls("lease_expired"))
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def test_every_client_checks_an_empty_draining_queue_once_a_minute(draining, clo
 @pytest.mark.parametrize("error", [QueueMissing("missing"), QueueForbidden("forbidden")])
 def test_a_draining_queue_need_not_be_provisioned(draining, clock, error, caplog):
     def fail(*_):
-        draining.driver.calls.append(("lease",))
+        draining.driver.calls.append(("lease_expired",))
         raise error
 
     draining.driver.lease_expired = fail

@@ -111,8 +111,10 @@ class BackendChannel(PublishingChannel):
             )
         with self.backend.lock:
             queue = self.backend.vhost.queues.get(answer.queue)
-            if shared is not method and isinstance(queue, BackendQueue):
-                lifetime.acquire(queue)
+            if isinstance(queue, BackendQueue):
+                self.backend.sweeper.watch(queue)
+                if shared is not method:
+                    lifetime.acquire(queue)
         return answer
 
     def _prepare_queue(self, method: spec.QueueDeclare | spec.QueueDelete) -> None:

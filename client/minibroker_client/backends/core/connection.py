@@ -9,6 +9,7 @@ Each part imports only those above it in this list, which `make imports` checks:
 - `FetchScheduler` leases messages for the consumers of each `BackendQueue`.
 - `BackendVHost` applies the topology, and reaches Kombu programs through its `Coexistence`.
 - `QueueLifetime` deletes exclusive, `auto_delete` and `x-expires` queues.
+- `Sweeper` dead-letters the expired messages of queues without consumers, in its own thread.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ from .lifetime import QueueLifetime
 from .queue import BackendQueue
 from .renewer import LeaseRenewer
 from .shared import wall_clock
+from .sweeper import Sweeper
 from .topology_cache import TopologyCache
 from .vhost import PROFILE, BackendVHost
 from .write_batch import WriteBatch
@@ -109,6 +111,8 @@ class BackendConnection(WaitableConnection):
         super().__init__(BackendVHost(vhost, model, self.topology, self.writes))
         self.vhost.connections.add(self)
         self.lifetime = self.vhost.lifetime = QueueLifetime(self.vhost, self.renewer)
+        self.sweeper = Sweeper(self.vhost)
+        self.writes.mark = self.sweeper.mark
         if coexistence is not None:
             self.vhost.kombu = coexistence(self.vhost)
         self.kombu = self.vhost.kombu
@@ -199,6 +203,8 @@ class BackendConnection(WaitableConnection):
         if self.lifetime.is_check_due():
             self.lifetime.remove_abandoned_queues()
         self.kombu.poll()
+        if self.vhost.marked_expiring:  # their dead letters may be for these consumers
+            self.sweeper.start()
         return sweep(self.vhost.expiring)
 
     def _wait(self, timeout: float | None = None) -> None:
@@ -258,6 +264,7 @@ class BackendConnection(WaitableConnection):
                     self._close(error)
         finally:
             self.renewer.stop()
+            self.sweeper.stop()
             self.calls.close_driver()
 
     def _stop_leasing(self) -> None:

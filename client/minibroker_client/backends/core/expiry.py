@@ -4,7 +4,8 @@ A message's TTL is normally checked when the message is leased for a consumer. A
 `x-message-ttl` and a dead-letter exchange may have no consumer on this connection. Connections that
 consume from other queues therefore sweep its head periodically, and dead-letter the expired
 messages. With a driver that does not implement `SupportsExpiry`, the sweep has to lease and requeue
-the first unexpired message, which counts as a delivery.
+the first unexpired message, which counts as a delivery. `sweeper` covers the connections that are
+not waiting for deliveries, and the messages that have a TTL of their own.
 
 A *draining* queue is a delay queue that may still hold retries, but receives no new ones. Clients
 check it less and less often while it is empty.
@@ -14,11 +15,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from minibroker.errors import AccessRefused, NotFound
 
-from ...remote.driver import SupportsExpiry
+from ...remote.driver import Expired, SupportsExpiry
 from .queue import BackendQueue
 from .topology import DRAINING, marker_key
 from .topology_cache import TOPOLOGY_REFRESH_INTERVAL
@@ -29,6 +31,8 @@ MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL = 0.05, 15.0
 """Bounds, in seconds, for the interval between sweeps of a queue (by default a quarter
 of its TTL).
 """
+BATCH_PAUSE = 0.001
+"""Seconds between the batches of a long sweep, in which other threads can acquire the lock."""
 DRAINING_INTERVALS = 12
 """The longest pause between sweeps of an empty draining queue, in topology refresh intervals."""
 
@@ -53,17 +57,15 @@ def _sweep_queue(queue: BackendQueue) -> float:
     driver = queue.calls.driver
     try:
         if isinstance(driver, SupportsExpiry):
-            expiries = [_expire_level(queue, driver, level) for level in queue.levels]
+            lease = partial(queue.calls.call_for_queue, driver.lease_expired)
+            expiries = [expire_level(queue, lease, level) for level in queue.levels]
         else:
             expiries = _expire_by_leasing(queue)
     except (NotFound, AccessRefused) as error:
         if _is_draining(queue):  # it need not have been provisioned
             return math.inf
         if isinstance(error, AccessRefused):
-            queue.calls.warn_once(
-                f"this client cannot dead-letter the expired messages of queue {queue.name!r}: "
-                f"{error.__cause__}"
-            )
+            warn_unswept(queue, error.__cause__)
         return MAX_SWEEP_INTERVAL
     pause = (queue.settings.message_ttl or 0) / 4000
     first = min((each for each in expiries if each is not None), default=None)
@@ -77,12 +79,21 @@ def _sweep_queue(queue: BackendQueue) -> float:
     return pause
 
 
+def warn_unswept(queue: BackendQueue, cause: BaseException | None) -> None:
+    """Log why a queue's sweep has failed, once for each cause."""
+    queue.calls.warn_once(
+        f"this client cannot dead-letter the expired messages of queue {queue.name!r}: {cause}"
+    )
+
+
 def _is_draining(queue: BackendQueue) -> bool:
     assert isinstance(queue.vhost, BackendVHost)
     return marker_key(DRAINING, queue.name) in queue.vhost.topology_entries
 
 
-def _expire_level(queue: BackendQueue, driver: SupportsExpiry, level: str) -> int | None:
+def expire_level(
+    queue: BackendQueue, lease_expired: Callable[[str, int, int], Expired], level: str
+) -> int | None:
     """Dead-letter the expired messages of a backend queue, and return the next expiry time."""
     calls, leases = queue.calls, queue.leases
     while True:
@@ -91,13 +102,13 @@ def _expire_level(queue: BackendQueue, driver: SupportsExpiry, level: str) -> in
             if calls.connection.closed or queue.deleted:
                 return None
             deadline = time.monotonic() + calls.driver.lease_seconds
-            now = queue.vhost.now()
-            found = calls.call_for_queue(driver.lease_expired, level, MAX_SWEEP_BATCH, now)
+            found = lease_expired(level, MAX_SWEEP_BATCH, queue.vhost.now())
             entries = leases.track(found.leased, [queue], deadline) if found.leased else []
             leases.schedule_requeue([each for each in entries if not queue.drop_if_overdue(each)])
             queue.writes.flush()
         if len(entries) < MAX_SWEEP_BATCH:
             return found.next_expiry
+        time.sleep(BATCH_PAUSE)
 
 
 def _expire_by_leasing(queue: BackendQueue) -> list[int | None]:

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import ClassVar, Protocol
 
-from minibroker.errors import AccessRefused, NotFound
+from minibroker.errors import AccessRefused, NotFound, PreconditionFailed
+from minibroker.jobs.names import REPLY_QUEUE_PREFIX
 from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
@@ -20,6 +21,7 @@ from ...transport.base import UnknownCount
 from .dead_letters import PendingDeadLetter, with_cc_keys
 from .priority_levels import level_names
 from .stored_queue import BackendEntry, StoredQueue
+from .unsupported import check_own_ttl
 from .write_batch import WriteBatch
 
 MAX_PREFETCH_COUNT = 500
@@ -116,8 +118,28 @@ class BackendQueue(StoredQueue):
 
     def push(self, message: Message) -> bool:
         """Add a message to the pending puts. A rejection is only detected when they are flushed."""
-        self.writes.puts.append(self.outgoing(message, self.writes.delay))
+        outgoing = self.outgoing(message, self.writes.delay)
+        if outgoing.expires is not None and not self._is_for_worker(message):
+            self._require_expiry()
+        self.writes.puts.append(outgoing)
         return True
+
+    def _require_expiry(self) -> None:
+        if reason := check_own_ttl(self.name, self.settings, self.calls.driver):
+            raise PreconditionFailed(reason)
+
+    def on_own_ttl(self, message: Message) -> None:
+        """Have the queue marked before the message is stored; see `sweeper`."""
+        if not self._is_for_worker(message):
+            self.writes.unmarked.add(self)
+
+    def _is_for_worker(self, message: Message) -> bool:
+        """Return whether a message is an RPC request or a worker's output.
+
+        Its TTL is a deadline that its consumer checks, and not a delay.
+        """
+        reply_to = message.properties.reply_to or ""
+        return self.writes.is_worker or reply_to.startswith(REPLY_QUEUE_PREFIX)
 
     # -- Delivering
 

@@ -22,12 +22,18 @@ class StoredQueue(BaseQueue):
     def outgoing(self, message: Message, delay: int) -> Outgoing:
         """Build the `Outgoing` record for this queue, with a delay in milliseconds."""
         ttl, queue_ttl = message.ttl, self.settings.message_ttl
-        if queue_ttl is not None and (ttl is None or queue_ttl < ttl):
+        if queue_ttl is not None and (ttl is None or queue_ttl <= ttl):
             ttl = queue_ttl
+        elif ttl is not None and self.settings.dead_letter_exchange is not None:
+            self.on_own_ttl(message)
         expires = None if ttl is None else self.vhost.now() + delay + ttl
         priority = message.properties.priority
         level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
         return Outgoing(level, message, expires, delay)
+
+    def on_own_ttl(self, message: Message) -> None:
+        """Prepare the dead-lettering of a message that expires by its own TTL."""
+        raise NotImplementedError
 
 
 class BackendEntry(ExtendedEntry):

@@ -30,6 +30,8 @@ RETIRED = "retired"
 """The marker of a backend queue that is waiting for its deletion."""
 DRAINING = "draining"
 """The marker of a delay queue that may still hold retries, but receives no new ones."""
+EXPIRING = "expiring"
+"""The marker of a queue with a dead-letter exchange that has had a message with its own TTL."""
 
 
 class BindingEntry(NamedTuple):

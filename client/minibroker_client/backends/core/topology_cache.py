@@ -8,7 +8,7 @@ from typing import Any
 
 from minibroker.model.message import Message
 
-from ...remote.driver import CountingTopologyStore, PolledTopologyStore, TopologyStore
+from ...remote.driver import CountingTopologyStore, DriverError, PolledTopologyStore, TopologyStore
 from .calls import DriverCalls
 from .topology import LocalTopology
 
@@ -47,10 +47,14 @@ class TopologyCache:
         """Whether the declarations exist only in this process, as with `create=False`."""
         return isinstance(self.store, LocalTopology)
 
+    @property
+    def age(self) -> float:
+        """The seconds since the latest refresh."""
+        return time.monotonic() - self._refreshed_at
+
     def is_stale(self) -> bool:
         """Return whether the cached topology is due for a refresh."""
-        age = time.monotonic() - self._refreshed_at
-        return age >= (self._driver.features.refresh or TOPOLOGY_REFRESH_INTERVAL)
+        return self.age >= (self._driver.features.refresh or TOPOLOGY_REFRESH_INTERVAL)
 
     def refresh(self, force: bool = False) -> None:
         """Reload the topology if it has changed. Without `force`, skip this if checked recently."""
@@ -67,6 +71,16 @@ class TopologyCache:
             if version is None or version != self.version:
                 self.load(version)
             self._refreshed_at = time.monotonic()
+
+    def try_refresh(self) -> None:
+        """Refresh the topology, unless the backend is unreachable. Requires the lock."""
+        try:
+            version = self.store.version()
+        except DriverError:  # if the failure lasts, the application's next call raises it
+            return
+        if version is None or version != self.version:
+            self.refresh(True)
+        self._refreshed_at = time.monotonic()
 
     def load(self, version: object) -> None:
         """Load the topology from the backend. `version` must have been read before this call."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from minibroker.model.arguments import QueueSettings
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS, BackendSupport
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
-from ...remote.driver import Features
+from ...remote.driver import Driver, Features, SupportsExpiry
 from .priority_levels import MAX_PRIORITY, level_names
 
 
@@ -74,6 +75,23 @@ def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Feat
         "level of {!r}. Choose another name"
     )
     return text.format(name, *shared[0])
+
+
+def can_watch_expiry(driver: Driver) -> bool:
+    """Return whether checks for expired messages are free, and leave other messages untouched."""
+    return not driver.features.billed_polling and isinstance(driver, SupportsExpiry)
+
+
+def check_own_ttl(queue: str, settings: QueueSettings, driver: Driver) -> str | None:
+    """Return an error message if no client would check a queue for a message that has expired."""
+    if settings.dead_letter_exchange is None or settings.message_ttl is not None:
+        return None
+    if can_watch_expiry(driver):
+        return None
+    return (
+        f"this backend cannot dead-letter a message from queue {queue!r} when its expiration "
+        "ends: delay it with JobClient.send(delay=), or give the queue a message_ttl"
+    )
 
 
 def check_consumer(queue: str, exclusive: bool) -> str | None:

@@ -38,6 +38,7 @@ from .queue import BackendQueue, QueueUsage
 from .topology import (
     CONSUMED,
     DRAINING,
+    EXPIRING,
     RETIRED,
     BindingEntry,
     binding_key,
@@ -106,6 +107,8 @@ class BackendVHost(VHost):
         """Exchanges deleted locally whose topology entries have not been checked yet."""
         self.expiring: set[BackendQueue] = set()
         """The queues that have both a message TTL and a dead-letter exchange."""
+        self.marked_expiring: set[str] = set()
+        """The names of the queues that have the marker `EXPIRING`."""
         self.owned_by_others: dict[BackendQueue, OtherConnection] = {}
         """The exclusive queues of other connections, with their owners."""
         self.temporary: set[BackendQueue] = set()
@@ -152,11 +155,14 @@ class BackendVHost(VHost):
         if level := marked_queue(key, RETIRED):
             self.retired.add(level)
             return
+        if queue := marked_queue(key, EXPIRING):
+            self.marked_expiring.add(queue)
         for name in names_in_key(key):
             self._keys_by_name.setdefault(name, set()).add(key)
 
     def _unindex_key(self, key: str) -> None:
         self.retired.discard(marked_queue(key, RETIRED) or "")
+        self.marked_expiring.discard(marked_queue(key, EXPIRING) or "")
         for name in names_in_key(key):
             keys = self._keys_by_name.get(name, set())
             keys.discard(key)
@@ -230,11 +236,15 @@ class BackendVHost(VHost):
         """Add a topology entry, and return the stored value, which may be another client's."""
         call = self.calls.call_for_queue if key in self.optional_keys else self.calls.call
         stored = call(self.topology.store.add, key, value)
+        self.record_entry(key, stored)
+        return stored
+
+    def record_entry(self, key: str, stored: str) -> None:
+        """Cache a topology entry that this connection has just added to the backend."""
         if key not in self.topology_entries:
             self._index_key(key)
             self.topology.record_own_change()
         self.topology_entries[key] = stored
-        return stored
 
     def _remove_stale_entries(self, name: Hashable) -> None:
         """Remove the entries of deleted objects that refer to `name` or to a dropped exchange."""
@@ -253,8 +263,9 @@ class BackendVHost(VHost):
                 self._unindex_key(key)
 
     def _exists_locally(self, key: str) -> bool:
-        if name := marked_queue(key, CONSUMED) or marked_queue(key, DRAINING):
-            return name in self.queues
+        for state in (CONSUMED, DRAINING, EXPIRING):
+            if name := marked_queue(key, state):
+                return name in self.queues
         parsed = parse_key(key)
         if isinstance(parsed, BindingEntry):
             ends = self._resolve_binding(parsed)

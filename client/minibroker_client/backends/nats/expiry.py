@@ -14,7 +14,7 @@ import base64
 import hashlib
 from typing import Any, NamedTuple
 
-from ...remote.driver import BackendFull, Leased
+from ...remote.driver import BackendFull, Leased, QueueForbidden
 from .bucket import Bucket, TemporaryKeyError
 from .connection import NatsConnection, PermissionDenied
 from .fetcher import Fetcher
@@ -55,6 +55,11 @@ class Sweeper:
                 return await self._take_after_reading(queue, limit, now, taken)
             except PermissionDenied:
                 self._may_read = False
+        if not stream.has_message_ttl:  # its first message may never expire, and each pull counts
+            raise QueueForbidden(
+                "NATS: reading its first message requires $JS.API.STREAM.MSG.GET, and behind a "
+                "leaf node a queue below three quarters of max_payload"
+            )
         return await self._take_until_unexpired(queue, limit, now, taken)
 
     async def _take_after_reading(

@@ -131,6 +131,8 @@ class Stream:
     exists: bool = False
     """Whether the stream and its consumer were found on the server."""
     replicas_checked: bool = False
+    has_message_ttl: bool = False
+    """Whether the queue has `x-message-ttl`."""
     supports_schedules: bool = False
     """Whether the stream can delay messages until they are due."""
     max_age_ms: int = 0

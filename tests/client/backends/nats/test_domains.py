@@ -74,6 +74,9 @@ def test_a_client_of_a_leaf_node_shares_the_hubs_queues(
         large = b"x" * 1_000_000  # larger than max_payload when the API encodes it in base64
         declare(remote, "large")
         remote.put([outgoing(large, "large")._replace(expires=1)])
+        with pytest.raises(DriverError, match="leaf node"):
+            remote.lease_expired("large", 9, 2)
+        declare(remote, "large", {"x-message-ttl": 1})
         assert bodies(remote.lease_expired("large", 9, 2).leased) == [large]
 
 
