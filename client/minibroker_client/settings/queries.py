@@ -47,8 +47,8 @@ def is_for_driver(scheme: str, name: str) -> bool:
     if family in _DRIVER_PARAMETERS:
         return name in _DRIVER_PARAMETERS[family]
     if family in {"mongodb", "postgresql"}:
-        ours = OPTIONS if family == "postgresql" else (*OPTIONS, *IGNORED_KOMBU_OPTIONS)
-        return name == "ssl" or all(each.name != name for each in ours)
+        ours = {each.name for each in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)}
+        return name not in ours or name == "ssl" or (name == "port" and family == "postgresql")
     return has_own_query(scheme) and name not in SECRETS
 
 
