@@ -283,6 +283,7 @@ class Connection:
         Raises:
             OperationalError: `max_retries` or `timeout` was reached.
             ConnectionLost: Another thread or a signal handler closed the connection.
+            RecoveryIncomplete: The client has reconnected, but the broker rejected a declaration.
         """
         engine = self._engine
         if engine.is_usable():
@@ -326,12 +327,14 @@ class Connection:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
             RecoverableConnectionError: The connection was closed, before or during the call.
             ConsumerCancelled: The broker has cancelled the connection's last consumer, which has no
-                `on_cancel`. This is raised once, and not if this connection deleted the queue.
+                `on_cancel`. This is raised once, and not if this connection deleted the queue. It
+                is also raised if the broker has rejected any such consumer during recovery.
+            RecoveryIncomplete: The broker rejected a declaration during recovery.
             OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.
         """
         lifecycle = self._engine.lifecycle
-        if lifecycle.lost_consumer is not None:
-            lifecycle.report_lost_consumer()
+        if lifecycle.lost_consumers:
+            lifecycle.report_lost_consumers()
         transport = lifecycle.transport
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
@@ -347,8 +350,8 @@ class Connection:
             if is_open(transport or lifecycle.transport) or lifecycle.closed or not engine.recovers:
                 raise
             engine.recover_and_drain(lifecycle, error, timeout)
-        if lifecycle.lost_consumer is not None:
-            lifecycle.report_lost_consumer()
+        if lifecycle.lost_consumers:
+            lifecycle.report_lost_consumers()
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.

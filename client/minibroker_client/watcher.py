@@ -95,6 +95,8 @@ class Watcher:
 
         Raises:
             ChannelException: The broker closed a channel. Its consumers are restarted.
+            RecoveryIncomplete: The broker rejected a declaration during recovery.
+            ConsumerCancelled: The broker rejected a consumer without `on_cancel` during recovery.
             ConnectionException: The connection was lost, and `recover` is off or cannot help. This
                 is raised once. The watcher resumes if the application reconnects.
             OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.

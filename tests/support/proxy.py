@@ -29,6 +29,8 @@ class Proxy:
         """Reset the connection after this many bytes from the broker."""
         self.refusing = False
         """Whether to close new connections immediately."""
+        self.before_request = lambda: None
+        """Called before each piece of a client's data is forwarded, which waits meanwhile."""
         self._accepting = threading.Thread(target=self._accept, daemon=True)
         self._accepting.start()
 
@@ -73,6 +75,8 @@ class Proxy:
             while data := source.recv(1 << 16):
                 if self.discarding:
                     continue
+                if not back:
+                    self.before_request()
                 left = self.cut_after_broker_bytes if back else self.cut_after
                 if left is not None and len(data) >= left:
                     sink.sendall(data[:left])

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, cast
 from minibroker.common.interrupts import uninterruptible_if_embedded
 
 from ..exceptions import ConnectionLost, LeaseLost
-from ..lifecycle.connection import ConnectionLifecycle
-from ..lifecycle.policy import ASYNCIO
 from ..lifecycle.reconnect import (
     TEMPORARY_ERRORS,
     Connector,
@@ -32,6 +30,7 @@ from ..settings.records import ONE_ROUND, RetrySettings, Settings
 from ..settings.resolving import settings_for
 from ..transport.steps import ChannelIO
 from .async_channel import CONNECTION_ERRORS, Channel
+from .async_lifecycle import Lifecycle
 from .async_producer import Producer
 from .backlog import Backlog
 from .shells import AsyncShell, open_shell
@@ -142,7 +141,7 @@ class Connection:
         self.options = options
         self._accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
-        self._lifecycle: ConnectionLifecycle[AsyncShell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
+        self._lifecycle = Lifecycle(self._settings.background_retry)
         """The connection's state."""
         self.undoing = UndoTasks()
         self._retry_lock = asyncio.Lock()

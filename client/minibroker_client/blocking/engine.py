@@ -44,8 +44,8 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
 
     watcher: Watcher | None = None
-    lost_consumer: StartedConsumer | None = None
-    """The latest consumer that the broker has ended, until `drain_events` has checked it."""
+    lost_consumers: tuple[StartedConsumer, ...] = ()
+    """The consumers that the broker has ended, until `drain_events` has checked them."""
     _requires_all = False
 
     def require_all_consumers(self, is_required: bool) -> None:
@@ -53,17 +53,39 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
         self._requires_all = is_required
 
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
-        """Record the end of a consumer for `report_lost_consumer`."""
-        self.lost_consumer = consumer
+        """Record the end of a consumer for `report_lost_consumers`."""
+        self.lost_consumers += (consumer,)
+        if consumer.rejection:
+            self.on_consumers_interrupted()
 
-    def report_lost_consumer(self) -> None:
-        """Raise `ConsumerCancelled` once, if no consumer is left or all of them are required."""
-        lost, self.lost_consumer = self.lost_consumer, None
-        if lost and (self._requires_all or (lost.was_cancelled and not self.consumers())):
+    def report_lost_consumers(self) -> None:
+        """Raise `ConsumerCancelled` once for the consumers that recovery could not restore.
+
+        A cancellation by the broker is raised only if no consumer is left or all are required.
+        """
+        lost, self.lost_consumers = self.lost_consumers, ()
+        if rejected := [
+            each for each in lost if each.rejection and not self.is_consumed(each.queue)
+        ]:
+            listed = "; ".join(f"queue {each.queue!r}: {each.rejection}" for each in rejected)
             raise ConsumerCancelled(
-                f"the broker cancelled the consumer of queue {lost.queue!r}, which may have been "
-                "deleted. Declare the queue and start the consumer again"
+                f"the broker rejected {len(rejected)} consumers during recovery ({listed}). "
+                "Declare the queue and start the consumer again"
             )
+        if lost and (self._requires_all or not self.consumers()):
+            raise ConsumerCancelled(
+                f"the broker cancelled the consumer of queue {lost[-1].queue!r}, which may have "
+                "been deleted. Declare the queue and start the consumer again"
+            )
+
+    def on_declarations_rejected(self) -> None:
+        """Make the next `drain_events` raise the rejections, unless another call does so first."""
+        self.on_consumers_interrupted()
+
+    def report_rejections(self) -> None:
+        """Raise `RecoveryIncomplete` once, if the broker has rejected declarations."""
+        if (error := self.rejections.take_error()) is not None:
+            raise error
 
     def set_watcher(self, watcher: Watcher | None) -> None:
         """Register the connection's watcher, or remove it."""
@@ -280,6 +302,7 @@ class Engine:
             run(lifecycle.establish(transport, self.connection.monotonic(), resume))
         self._outage = None
         lifecycle.wake_watcher()
+        lifecycle.report_rejections()
 
     def _address(self, timeout: float | None) -> Address:
         """Build the address of the current URL, with a connect timeout of at most `timeout`."""
@@ -350,7 +373,7 @@ class Engine:
     def prepare_to_drain(
         self, lifecycle: Lifecycle, timeout: float | None = None
     ) -> ClientConnection:
-        """Connect if there is no transport, and restart the consumers of failed channels."""
+        """Connect if necessary, restart interrupted consumers, and raise what was not restored."""
         if lifecycle.transport is None:
             outage = self._outage
             if outage is not None and self._has_schedule():
@@ -361,6 +384,8 @@ class Engine:
         lifecycle.restart_interrupted_consumers(
             lambda each: cast("Channel", each.facade)._reopen_within(timeout)
         )
+        lifecycle.report_rejections()
+        lifecycle.report_lost_consumers()
         return lifecycle.transport or lifecycle.open_transport()  # a lost one raises its own error
 
     def recover_and_drain(
@@ -380,7 +405,7 @@ class Engine:
             transport = lifecycle.transport
             try:
                 return self.prepare_to_drain(lifecycle, left).drain(left)
-            except TimeoutError:
+            except (TimeoutError, ConsumerCancelled):
                 raise
             except self.connection.recoverable_connection_errors as error:
                 reraise_interrupt()

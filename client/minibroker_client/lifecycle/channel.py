@@ -114,6 +114,9 @@ class ChannelScope(ConsumerScope, Protocol):
     def on_consumers_interrupted(self) -> None:
         """Record that a failed channel has consumers to restart."""
 
+    async def restore_consumed_queues(self, source: ChannelSource) -> None:
+        """Declare the auto-delete entities that consumers depend on again, with their bindings."""
+
 
 class ChannelLifecycle:
     """The state of one client channel, across all of its transport channels.
@@ -190,10 +193,12 @@ class ChannelLifecycle:
     async def reopen(self, source: ChannelSource) -> None:
         """Restore the channel's modes, prefetch limits and consumers on a new transport channel."""
         try:
-            while not self.closed:  # each repetition has one consumer fewer
+            while not self.closed:  # each repetition uses up a consumer or a redeclaration
                 await self.attach(source)
                 if await self._restart_consumers():
                     break
+                # The rejection has closed the channel, which deletes its auto-delete queues too.
+                await self._scope.restore_consumed_queues(source)
         except TRANSPORT_ERRORS:
             if not self.closed:
                 raise

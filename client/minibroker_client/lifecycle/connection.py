@@ -17,11 +17,11 @@ from weakref import WeakSet
 from minibroker.common.signals import suppress_errors
 
 from ..exceptions import ConnectionLost, RecoverableConnectionError
-from ..transport.steps import TRANSPORT_ERRORS, ConnectionIO, resolve
+from ..transport.steps import TRANSPORT_ERRORS, ChannelSource, ConnectionIO, resolve
 from .channel import ChannelLifecycle, ChannelState
 from .consumers import StartedConsumer
 from .policy import RecoveryPolicy
-from .recovery import restore_topology
+from .recovery import Rejections, Replay
 from .topology import Topology
 
 T = TypeVar("T", bound=ConnectionIO)
@@ -93,6 +93,8 @@ class ConnectionLifecycle(Generic[T]):
         self.transport: T | None = None
         """The transport connection, which may have been lost. `None` after `disconnect`."""
         self.topology = Topology()
+        self.rejections = Rejections()
+        """The declarations that recovery could not restore. The client raises or retries them."""
         self.has_interrupted_consumers = False
         """Whether an error may have closed a channel whose consumers must be restarted."""
         self._channels: MutableSet[ChannelLifecycle] = set() if policy.owns_channels else WeakSet()
@@ -165,15 +167,28 @@ class ConnectionLifecycle(Generic[T]):
     async def _restore(self, transport: T, channels: list[ChannelLifecycle], now: float) -> None:
         if self._recovery_started_at is None:
             self._recovery_started_at = now
-        await restore_topology(
-            self.topology,
-            transport,
-            [each for channel in channels for each in list(channel.consumers.active.values())],
-            retry_if_locked=now < self._recovery_started_at + EXCLUSIVE_QUEUE_TIMEOUT,
-        )
+        self.rejections = Rejections()
+        retry_if_locked = now < self._recovery_started_at + EXCLUSIVE_QUEUE_TIMEOUT
+        await self.replay(transport).restore_all(retry_if_locked)
         for channel in channels:
             await channel.reopen(transport)
+        # A deletion can go unnoticed: another client may have recreated the queue without these
+        # bindings, and RabbitMQ accepts a binding to an exchange that it is about to delete.
+        await self.restore_consumed_queues(transport)
         self._recovery_started_at, self._consuming_channels = None, []
+
+    def replay(self, source: ChannelSource) -> Replay:
+        """Prepare to declare recorded entities again."""
+        return Replay(self.topology, source, self.consumers(), self.rejections)
+
+    async def restore_consumed_queues(self, source: ChannelSource) -> None:
+        """Declare the auto-delete entities that consumers depend on again, with their bindings."""
+        await self.replay(source).restore_consumed()
+        if self.rejections.errors:
+            self.on_declarations_rejected()
+
+    def on_declarations_rejected(self) -> None:
+        """Handle new `rejections`. Each client overrides this."""
 
     def disconnect(self) -> T | None:
         """Record that the transport is lost or unwanted, and return it for the caller to close."""

@@ -37,6 +37,8 @@ QUORUM_PREFETCH = 10
 It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
 or drop it.
 """
+MAX_REDECLARATIONS = 5
+"""How often recovery declares an auto-delete queue or exchange again if it keeps vanishing."""
 
 
 def has_delivery_limit(arguments: Arguments) -> bool:
@@ -67,6 +69,10 @@ class StartedConsumer:
     """Whether the broker has cancelled the consumer, so that it must not recreate its queue."""
     ends_quietly: bool = False
     """Whether its end is no error: a `SimpleQueue` restarts it, or the client deleted its queue."""
+    rejection: str = ""
+    """The broker's reason for rejecting the latest restart, if it has rejected it."""
+    redeclarations: int = 0
+    """The number of consecutive restarts that have found its auto-delete queue missing."""
 
     @property
     def limit(self) -> int:
@@ -306,26 +312,37 @@ class Consumers:
         """Start an active consumer on a transport channel whose current limits are `prefetch`.
 
         Returns:
-            Whether the broker accepted the consumer. If it did not, it has closed the channel, and
-            the consumer is missing or dropped, depending on the policy.
+            Whether the broker accepted the consumer. If it did not, it has closed the channel. The
+            consumer is then missing or dropped, depending on the policy. It stays active if its
+            auto-delete queue is to be declared again.
         """
         consumer = self.active[tag]
         await change_prefetch(channel, prefetch, consumer.prefetch)
         try:
             await resolve(consumer.start(channel, tag))
         except ChannelException as error:
-            logger.warning("could not restore the consumer of queue %r: %s", consumer.queue, error)
-            is_unavailable = is_queue_unavailable(error)
-            if consumer.offsets and isinstance(error, NotFound) and not is_unavailable:
-                consumer.offsets.clear()
-            if is_unavailable or self._scope.policy.waits_for_missing_queues:
-                self.suspend(tag)
-            else:
-                self.drop(tag)
+            self._on_rejected(tag, consumer, error)
             return False
+        consumer.rejection, consumer.redeclarations = "", 0
         if tag not in self.active:  # it was cancelled during the call
             await consumer.stop(channel, tag)
         return True
+
+    def _on_rejected(self, tag: str, consumer: StartedConsumer, error: ChannelException) -> None:
+        is_unavailable = is_queue_unavailable(error)
+        if isinstance(error, NotFound) and not is_unavailable:
+            if consumer.offsets:
+                consumer.offsets.clear()
+            is_auto_delete = self._scope.topology.is_auto_delete((True, consumer.queue))
+            if is_auto_delete and consumer.redeclarations < MAX_REDECLARATIONS:
+                consumer.redeclarations += 1
+                return
+        logger.warning("could not restore the consumer of queue %r: %s", consumer.queue, error)
+        consumer.rejection, consumer.redeclarations = error.reply_text, 0
+        if is_unavailable or self._scope.policy.waits_for_missing_queues:
+            self.suspend(tag)
+        else:
+            self.drop(tag)
 
 
 async def change_prefetch(channel: ChannelIO, old: Prefetch, new: Prefetch) -> None:

@@ -64,21 +64,29 @@ async def await_missing_queues(
 
     `on_dropped` is called after a cancelled consumer has been dropped, because its queue is gone.
     """
+    while channel.consumers.missing and not channel.closed:
+        await resolve(sleep(backoff.next_delay()))
+        try:
+            await _restart_available(channel, topology, on_dropped)
+        except TRANSPORT_ERRORS as failure:
+            reraise_interrupt()
+            logger.warning("cannot restart the consumers of %s yet: %s", channel.facade, failure)
+            if channel.transport.closed:  # the consumers restart with the channel
+                return
+
+
+async def _restart_available(
+    channel: ChannelLifecycle, topology: Topology, on_dropped: Callable[[], None]
+) -> None:
     consumers = channel.consumers
-    try:
-        while consumers.missing and not channel.closed:
-            await resolve(sleep(backoff.next_delay()))
-            for tag, consumer in list(consumers.missing.items()):
-                if consumer.was_cancelled:
-                    error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
-                else:
-                    error = await channel.rejection_of(*topology.declarations_of(consumer.queue))
-                if error is None and consumers.activate(tag):
-                    await channel.restart_consumer(tag)
-                elif error and consumer.was_cancelled and not is_queue_unavailable(error):
-                    logger.warning("the consumer of queue %r has ended: %s", consumer.queue, error)
-                    consumers.drop(tag)
-                    on_dropped()
-    except TRANSPORT_ERRORS as failure:  # the consumers restart with the connection
-        reraise_interrupt()
-        logger.warning("cannot restart the consumers of %s yet: %s", channel.facade, failure)
+    for tag, consumer in list(consumers.missing.items()):
+        if consumer.was_cancelled:
+            error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
+        else:
+            error = await channel.rejection_of(*topology.declarations_of(consumer.queue))
+        if error is None and consumers.activate(tag):
+            await channel.restart_consumer(tag)
+        elif error and consumer.was_cancelled and not is_queue_unavailable(error):
+            logger.warning("the consumer of queue %r has ended: %s", consumer.queue, error)
+            consumers.drop(tag)
+            on_dropped()

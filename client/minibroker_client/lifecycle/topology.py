@@ -23,6 +23,8 @@ from minibroker.wire.amqp.spec import (
 )
 
 Bind: TypeAlias = QueueBind | ExchangeBind
+End: TypeAlias = tuple[bool, str]
+"""A queue or an exchange: whether it is a queue, and its name."""
 Key: TypeAlias = tuple[bool, str, str, str, str]
 """A binding: whether it leads to a queue, its destination, source, routing key and arguments."""
 
@@ -35,8 +37,8 @@ class Topology:
         self.queues: dict[str, QueueDeclare] = {}
         """The queues by their actual names. A server-named queue's record has an empty name."""
         self._bindings: dict[Key, Bind] = {}
-        self._ends: dict[tuple[bool, str], dict[Key, Bind]] = {}
-        """The bindings by each of their ends, as `(is_queue, name)`."""
+        self._ends: dict[End, dict[Key, Bind]] = {}
+        """The bindings by each of their ends."""
         self.changes = 0
         """A counter that increases whenever something is declared, bound or deleted."""
         self._added: deque[tuple[int, MethodRecord, Any]] = deque(maxlen=16)
@@ -101,7 +103,17 @@ class Topology:
         """Return the methods that recreate a queue, or check for one declared elsewhere."""
         if queue not in self.queues:
             return [QueueDeclare(queue, passive=True)]
-        return [self.queues[queue], *self._ends.get((True, queue), {}).values()]
+        bindings = list(self._ends.get((True, queue), {}).values())
+        exchanges = [
+            self.exchanges[each[1]] for each in bindings if self.is_auto_delete((False, each[1]))
+        ]
+        return [self.queues[queue], *exchanges, *bindings]
+
+    def is_auto_delete(self, end: End) -> bool:
+        """Return whether this connection has declared a queue or an exchange as auto-delete."""
+        is_queue, name = end
+        declared = self.queues.get(name) if is_queue else self.exchanges.get(name)
+        return declared is not None and declared.auto_delete
 
     def rename(self, old: str, new: str) -> None:
         """Record the new name of a server-named queue."""
@@ -117,5 +129,12 @@ def _key(method: Bind | QueueUnbind | ExchangeUnbind) -> Key:
     return of_queue, method[0], method[1], method[2], repr(sorted(method.arguments.items()))
 
 
-def _ends_of(key: Key) -> tuple[tuple[bool, str], ...]:
+def ends_of(method: ExchangeDeclare | QueueDeclare | Bind) -> tuple[End, ...]:
+    """Return the queue or exchange that a method declares, or the two ends of a binding."""
+    if isinstance(method, ExchangeDeclare | QueueDeclare):
+        return ((isinstance(method, QueueDeclare), method[0]),)
+    return _ends_of(_key(method))
+
+
+def _ends_of(key: Key) -> tuple[End, ...]:
     return key[:2], (False, key[2])

@@ -75,21 +75,6 @@ def test_declarations_are_restored_with_no_channel_open(endpoint, recovering, ch
     assert endpoint.take_all("q") == [b"x"]
 
 
-def test_a_declaration_that_now_conflicts_is_skipped(endpoint, recovering, channel, caplog):
-    channel.declare_queue("other")
-    channel.declare_exchange("e", "fanout")
-    channel.bind_queue("other", "e")
-    channel.consume("other", print)
-    with recovering.outage():
-        endpoint.observer.delete_queue("q")
-        endpoint.observer.declare_queue("q", durable=True, arguments={"x-message-ttl": 60_000})
-        endpoint.observer.delete_exchange("e")
-        endpoint.observer.declare_exchange("e", "topic")
-    assert "queue.declare 'q' failed during recovery" in caplog.text
-    assert "exchange.declare 'e' failed during recovery" in caplog.text
-    assert channel.declare_queue("other", passive=True).consumer_count == 1
-
-
 def test_a_server_named_queue_gets_a_new_name_and_keeps_its_consumer(recovering):
     channel, got = recovering.channel(), []
     name = channel.declare_queue(exclusive=True).queue
@@ -130,16 +115,6 @@ def test_an_exclusive_queue_is_restored_once_the_broker_releases_it(client, endp
     connection.wait_for_recovery()
     endpoint.fill("mine", [b"x"])
     connection.run_until(lambda: got)
-
-
-@pytest.mark.needs(lease=False)
-def test_a_shared_queue_that_became_exclusive_elsewhere_is_not_waited_for(
-    endpoint, recovering, channel
-):
-    with recovering.outage():
-        endpoint.observer.delete_queue("q")
-        endpoint.observer.declare_queue("q", exclusive=True)
-    assert not channel.closed
 
 
 def test_a_consumer_of_a_missing_queue_waits_or_is_cancelled_according_to_the_policy(

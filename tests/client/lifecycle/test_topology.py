@@ -20,7 +20,7 @@ from minibroker.wire.amqp.spec import (
     QueueUnbind,
 )
 from minibroker_client.exceptions import ConnectionLost, NotFound
-from minibroker_client.lifecycle.recovery import restore_topology
+from minibroker_client.lifecycle.recovery import Rejections, Replay, restore_topology
 from minibroker_client.lifecycle.topology import Topology
 from minibroker_client.transport.steps import run
 
@@ -112,7 +112,7 @@ def test_a_queue_that_gets_another_name_keeps_its_bindings() -> None:
 
 
 def test_without_channels_or_declarations_there_is_nothing_to_do() -> None:
-    run(restore_topology(Topology(), None, []))
+    run(restore_topology(Topology(), None))
 
 
 def test_a_connection_error_aborts_the_restore() -> None:
@@ -124,7 +124,7 @@ def test_a_connection_error_aborts_the_restore() -> None:
 
     raw = SimpleNamespace(call=lost, close=lambda: None)
     with pytest.raises(ConnectionLost):
-        run(restore_topology(topology, SimpleNamespace(channel=lambda _: raw), []))
+        run(restore_topology(topology, SimpleNamespace(channel=lambda _: raw)))
 
 
 def test_a_rejected_binding_does_not_prevent_restoring_the_next() -> None:
@@ -143,6 +143,22 @@ def test_a_rejected_binding_does_not_prevent_restoring_the_next() -> None:
         opened.append(1)
         return SimpleNamespace(call=call, close=lambda: None)
 
-    run(restore_topology(topology, SimpleNamespace(channel=channel), []))
+    run(restore_topology(topology, SimpleNamespace(channel=channel)))
     assert bound == ["there"]
     assert len(opened) == 2
+
+
+def test_a_binding_to_an_exchange_that_has_vanished_is_removed_before_it_is_repeated() -> None:
+    topology, made = Topology(), []
+    exchange, binding = ExchangeDeclare("e", auto_delete=True), QueueBind("q", "e")
+    topology.record(exchange)
+    topology.record(binding)
+
+    def call(method: Any) -> None:
+        if isinstance(method, ExchangeDeclare) and method.passive:
+            raise NotFound("no exchange")
+        made.append(method)
+
+    source = SimpleNamespace(channel=lambda _: SimpleNamespace(call=call, close=lambda: None))
+    run(Replay(topology, source, [SimpleNamespace(queue="q")], Rejections()).restore_consumed())
+    assert made == [exchange, QueueUnbind("q", "e"), exchange, binding]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -17,6 +18,7 @@ from minibroker_client.exceptions import (
     LeaseLost,
     NotAllowed,
     RecoverableConnectionError,
+    RecoveryIncomplete,
 )
 from minibroker_client.mixins import ConsumerMixin
 from minibroker_client.network.protocol.channel import ProtocolChannel
@@ -147,7 +149,8 @@ def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(bro
         channel.consume(channel.declare_queue("mine", exclusive=True).queue, print)
         connection.collect()
         lingering.channel().declare_queue("mine", exclusive=True)
-        connection.ensure_connection(interval_max=1)
+        with pytest.raises(RecoveryIncomplete, match="LOCKED") if held > 180 else nullcontext():
+            connection.ensure_connection(interval_max=1)
         assert (sum(waited), len(channel._consumers)) == ((10, 1) if held == 10 else (180, 0))
 
 
