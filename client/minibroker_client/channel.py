@@ -563,7 +563,7 @@ class Channel:
         lifecycle = self._lifecycle
         if lifecycle.state is _FAILED:
             self._reopen_within(timeout)
-        if confirm_timeout is None or not lifecycle.confirming:
+        if confirm_timeout is None or not lifecycle.confirming or self._client.buffer is not None:
             self._send(exchange, routing_key, body, record, mandatory, timeout)
             return
         if self._client.capabilities._is_backend:  # it may wait for the confirm in `publish`

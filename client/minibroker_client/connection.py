@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.real_time import monotonic
-from minibroker.common.signals import reraise_interrupt, suppress_errors
+from minibroker.common.signals import suppress_errors
 from minibroker.common.urls import is_url
 
 from .blocking.attributes import Parameter, default_port, default_user
@@ -27,7 +27,7 @@ from .blocking.reconnecting_channel import open_channel
 from .blocking.retry import NO_JITTER, ONE_SECOND, RetryPolicy
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
-from .exceptions import ConnectionLost, InternalError, MiniBrokerClientError
+from .exceptions import ConnectionLost, InternalError
 from .lifecycle.connection import ConnectionState
 from .lifecycle.reconnect import (
     FAILOVER_STRATEGIES,
@@ -929,7 +929,8 @@ class Connection:
     def _close(self) -> None:
         """Close the connection, even a pooled one, and discard the state needed to recover."""
         try:
-            self._flush_buffer()
+            if self.buffer is not None:
+                self.buffer._finish()
         finally:
             self._was_closed = True
             transport = self._engine.end_lifecycle()
@@ -942,22 +943,8 @@ class Connection:
             finally:
                 if self.buffer is not None:
                     self.buffer.close()
-
-    def _flush_buffer(self) -> None:
-        """Wait up to `connect_timeout` for the confirms of buffered messages."""
-        if self.buffer is None or not self.connected:
-            return
-        timeout, lock = self.parameters.connect_timeout, self._engine.lock
-        if not lock.acquire(timeout=-1 if timeout is None else timeout):
-            logger.warning("closing the connection while a publish is waiting for the broker")
-            return
-        try:
-            self.buffer.flush(timeout)
-        except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
-            reraise_interrupt()
-            logger.warning("closing the connection with unconfirmed messages: %s", error)
-        finally:
-            lock.release()
+        if self.buffer is not None:
+            self.buffer._raise_loss()
 
     def clone(self, **kwargs: Any) -> Self:
         """Create a new, unconnected connection with the same class and settings.

@@ -501,7 +501,8 @@ class Channel:
 
         With the `buffer` transport option, the message is stored first. The call returns without a
         confirm if the broker is unreachable, blocks publishers, or sends none within `timeout` (by
-        default 5 seconds). If the call raises an error, the message is not in the buffer.
+        default 5 seconds). If the call raises an error, the message is not in the buffer. A buffer
+        without a `directory` also raises the rejection of a message whose publish has returned.
 
         Args:
             exchange: The exchange name. An empty string is the default exchange.

@@ -47,7 +47,7 @@ WRONG_LOOP = (
 
 
 class _Closable(Protocol):
-    async def close(self) -> None: ...
+    async def __aexit__(self, *details: object) -> None: ...
 
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -69,8 +69,8 @@ class Pending(Coroutine[Any, Any, T]):
         self._opened = await self._open()
         return self._opened
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._opened.close()
+    async def __aexit__(self, *details: object) -> None:
+        await self._opened.__aexit__(*details)
 
     @cached_property
     def _coroutine(self) -> Coroutine[Any, Any, T]:
@@ -463,6 +463,11 @@ class Connection:
 
         With the transport option `buffer`, this first waits up to `connect_timeout` for confirms.
         A broker that is frozen or is blocking the connection delays it by up to 5 seconds more.
+
+        Raises:
+            OperationalError: A buffer without a `directory` has discarded unconfirmed messages.
+                This error, or the broker's rejection of a buffered message, is only logged if
+                another exception is propagating.
         """
         self._check_loop()
         await self.undoing.end_of(self._start_closing())

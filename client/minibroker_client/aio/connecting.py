@@ -97,7 +97,7 @@ def prepare_connection(
     entry_point.check(options, settings_for(options, places))
     options |= entry_point.overrides
     kind = Connection
-    if options.get("buffer"):
+    if settings_for(options, places).buffer:
         from .buffering.connection import BufferedConnection  # noqa: PLC0415 -- slow to import
 
         kind = BufferedConnection

@@ -139,6 +139,8 @@ class Engine:
         """The parsed options. As in Kombu, a program may change `transport_options` later."""
         options, parsed = self.connection.transport_options, self._parsed
         if parsed is None or parsed[0] != options:
+            if parsed is not None and options.get("buffer") and not parsed[1].buffer:
+                raise ValueError("pass the option `buffer` to Connection: it cannot be added later")
             parsed = self._parsed = dict(options), Settings.of(options, self._shared_directory)
         return parsed[1]
 

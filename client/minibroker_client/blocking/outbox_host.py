@@ -41,6 +41,11 @@ class EngineHost(ConnectingHost):
         return self._connection.is_closed
 
     @property
+    def connect_timeout(self) -> float | None:
+        """The timeout for one connection attempt, in seconds."""
+        return self._connection.parameters.connect_timeout
+
+    @property
     def temporary_errors(self) -> tuple[type[Exception], ...]:
         """The errors of `reconnect_once` that are retried."""
         return self._engine.temporary_errors

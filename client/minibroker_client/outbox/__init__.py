@@ -7,6 +7,7 @@ retrying  the retry rules for stored messages
 sender    publishing and resending the stored messages on a confirm channel
 outcomes  what happens to a confirmed, rejected or returned message
 refusals  the messages that stay in an outbox for a retry
+exiting   waiting for in-memory buffers when the process exits
 expiry    the remaining TTL of a stored message
 store     the stored messages of one connection
 spool     an outbox directory and its format

@@ -160,6 +160,11 @@ class ConnectingHost(Host, Protocol):
         ...
 
     @property
+    def connect_timeout(self) -> float | None:
+        """The timeout for one connection attempt, in seconds."""
+        ...
+
+    @property
     def temporary_errors(self) -> tuple[type[Exception], ...]:
         """The errors of `reconnect_once` that are retried."""
         ...

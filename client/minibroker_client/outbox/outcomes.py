@@ -8,9 +8,10 @@ and is retried.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from operator import attrgetter
 
-from ..exceptions import ChannelException, MessageNacked
+from ..exceptions import ChannelException, MessageNacked, MiniBrokerClientError, OperationalError
 from ..message import returned_error
 from ..transport.base import Returned
 from ..transport.publishes import nack_error, with_reason
@@ -19,6 +20,20 @@ from .host import Host, Publisher, Waiter
 from .refusals import Refusals
 from .spool import StoredMessage
 from .store import MessageStore
+
+MAX_NOTES = 10
+"""The number of further failures that a combined error describes."""
+
+
+def combined(errors: Sequence[Exception]) -> MiniBrokerClientError:
+    """Return the first of several failures as a client error, with notes about the others."""
+    first = errors[0]
+    if not isinstance(first, MiniBrokerClientError):
+        first = OperationalError(f"a buffered message could not be sent: {first}")
+        first.__cause__ = errors[0]
+    for each in errors[1 : MAX_NOTES + 1]:
+        first.add_note(f"Another failure: {type(each).__name__}: {each}")
+    return first
 
 
 class Outcomes:
@@ -115,8 +130,13 @@ class Outcomes:
             self._returns.append((key, channel, returned))
         if self._store.is_durable:
             reason = f"the message is unroutable ({returned.reply_text})"
-            now = self._clock.monotonic()
-            self.refusals.add(key, message, reason, changes, now, quiet=is_handled)
+            now, optional = (
+                self._clock.monotonic(),
+                bool(message.exchange and not message.mandatory),
+            )
+            self.refusals.add(
+                key, message, reason, changes, now, optional=optional, quiet=is_handled
+            )
             self._release_waiter(key)
         else:
             self.remove(key)
@@ -149,6 +169,20 @@ class Outcomes:
         A failed message in an outbox is not lost, so its error is raised only if the caller has
         `waited` for confirms.
         """
+        if self._returns:
+            self.dispatch_returns()
+        if (self._nacked or self._errors) and (waited or not self._store.is_durable):
+            with self._host.lock:
+                if (error := self.take_failure()) is not None:
+                    raise error
+
+    @property
+    def has_unreported(self) -> bool:
+        """Whether a failure has not been raised or passed to a callback yet."""
+        return bool(self._returns or self._nacked or self._errors)
+
+    def dispatch_returns(self) -> None:
+        """Pass the returned messages to their callbacks. Those without one become failures."""
         while self._returns:
             try:
                 key, channel, returned = self._returns.popleft()
@@ -160,11 +194,16 @@ class Outcomes:
                     self.remove(key)
                 else:
                     self._errors[key] = error
-        if (self._nacked or self._errors) and (waited or not self._store.is_durable):
-            with self._host.lock:
-                self._raise_first()
 
-    def _raise_first(self) -> None:
+    def take_failures(self) -> list[Exception]:
+        """Remove and return all failures, including the returns that no callback has received."""
+        while self._returns:
+            key, _, returned = self._returns.popleft()
+            self._errors[key] = returned_error(returned)
+        return list(iter(self.take_failure, None))
+
+    def take_failure(self) -> Exception | None:
+        """Remove and return one error for all nacks, or else the oldest other error."""
         nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
             first, reason = nacked[0]
@@ -172,6 +211,5 @@ class Outcomes:
                 f"the broker rejected {len(nacked)} messages, the first to exchange "
                 f"{first.exchange!r} with routing key {first.routing_key!r}"
             )
-            raise MessageNacked(with_reason(text, reason))
-        if self._errors:
-            raise self._errors.pop(next(iter(self._errors)))
+            return MessageNacked(with_reason(text, reason))
+        return self._errors.pop(next(iter(self._errors))) if self._errors else None

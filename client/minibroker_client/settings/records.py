@@ -120,7 +120,7 @@ class Settings:
             confirm_publish=bool(options.get("confirm_publish")),
             confirm_window=int(options.get("confirm_window") or 0),
             recover=bool(options.get("recover", shared_directory)),
-            buffer=options.get("buffer") or False,
+            buffer=True if options.get("buffer") == {} else options.get("buffer") or False,
             retry=retry,
             foreground_retry=retry.over(shared if shared_directory else FOREGROUND),
             background_retry=retry.over(shared if shared_directory else BACKGROUND),

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from contextlib import nullcontext
 from functools import partial
 from math import inf
 
 import pytest
 
 from minibroker_client import Connection, Queue
-from minibroker_client.exceptions import RecoverableConnectionError
+from minibroker_client.exceptions import OperationalError, RecoverableConnectionError
 from minibroker_client.lifecycle.connection import ConnectionState
 
 from ...support.waiting import wait_until
@@ -122,13 +123,15 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         if source == closer and endpoint.attempts > earlier_attempts and not closes:
             closes.append(source)
             endpoint.come_up()  # a further attempt would succeed
-            connection.close()
+            with discarding:
+                connection.close()
 
     def password():
         close_from("password")
         return "guest"
 
     closes, earlier_attempts = [], inf
+    discarding = pytest.raises(OperationalError) if prepare is wait_for_confirms else nullcontext()
     retry = {**QUICK_RETRIES, "errback": lambda *_: close_from("errback")}
     options = {**retry, "connect_retries_timeout": 2 * TIMEOUT, **OPTIONS.get(prepare, {})}
     template = Connection(endpoint.url, password=password, transport_options=options)
@@ -146,7 +149,10 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         retrying = client.start(call)
         if closer in {"thread", "pool"}:
             wait_until(lambda: endpoint.attempts >= earlier_attempts + 3, timeout=TIMEOUT)
-            pool.force_close_all() if closer == "pool" else connection.close()
+            connection.connect_timeout = 0.01  # how long a buffer delays closing
+            with discarding:
+                pool.force_close_all() if closer == "pool" else connection.close()
+            connection.connect_timeout = TIMEOUT
         with pytest.raises(RecoverableConnectionError, match="closed"):
             client.result(retrying)
         assert connection.is_closed

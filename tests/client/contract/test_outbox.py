@@ -9,13 +9,16 @@ from contextlib import closing, nullcontext
 
 import pytest
 
+from minibroker_client import Connection, aio
 from minibroker_client.exceptions import (
     BufferFull,
     InternalError,
     MessageNacked,
     MessageReturned,
     NotFound,
+    OperationalError,
 )
+from minibroker_client.outbox.exiting import unfinished
 
 from ...support.platforms import LOG_FILE
 from .clients import CLIENTS, TIMEOUT
@@ -204,12 +207,103 @@ def test_closing_waits_for_unconfirmed_messages(start, endpoint):
 
 
 @ONE_TRANSPORT
-def test_closing_during_an_outage_logs_discarded_messages(start, endpoint, caplog):
+def test_closing_reconnects_at_once_if_the_messages_are_only_in_memory(start, endpoint):
+    endpoint.go_down()
+    program = start({"directory": None}, interval_start=1000, interval_max=1000)
+    program.publish(b"x")
+    endpoint.come_up()
+    program.close()
+    assert endpoint.take_all("q") == [b"x"]
+
+
+@ONE_TRANSPORT
+def test_closing_raises_once_if_it_discards_messages(start, endpoint):
     endpoint.go_down()
     program = start({"directory": None}, connect_timeout=0.01)
     program.publish(b"x")
+    with pytest.raises(
+        OperationalError, match=r"1 unconfirmed messages were discarded.*`directory`"
+    ):
+        program.close()
     program.close()
-    assert "1 unconfirmed messages were discarded" in caplog.text
+
+
+@pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+@ONE_TRANSPORT
+@pytest.mark.parametrize("own", [KeyError, None])
+def test_closing_does_not_replace_a_propagating_exception(client, endpoint, caplog, own):
+    async def main():
+        options = {"buffer": True}
+        async with aio.connect(endpoint.url, connect_timeout=0.01, transport_options=options) as it:
+            await (await it.channel()).publish("", "q", b"x")
+            if own:
+                raise own
+
+    endpoint.go_down()
+    with pytest.raises(own or OperationalError):
+        client.call(main)
+    errors = [each.getMessage() for each in caplog.records if each.levelname == "ERROR"]
+    assert ["were discarded" in each for each in errors] == ([True] if own else [])
+
+
+@pytest.mark.parametrize("endpoint", ["memory", "amqp"], indirect=True)
+@pytest.mark.parametrize(
+    ("exchange", "key", "error"),
+    [("", "full", MessageNacked), ("gone", "q", NotFound), ("", "nowhere", MessageReturned)],
+)
+def test_closing_raises_for_a_message_that_memory_has_dropped(
+    start, endpoint, exchange, key, error
+):
+    endpoint.observer.declare_queue("full", durable=True, arguments=BOUNDED)
+    endpoint.fill("full", [b""])
+    endpoint.go_down()
+    program = start({"directory": None})
+    program.channel.publish(exchange, key, b"bad", mandatory=True)
+    program.publish(b"good")
+    endpoint.come_up()
+    with pytest.raises(error):
+        program.close()
+    assert endpoint.take_all("q") == [b"good"]
+
+
+@ONE_TRANSPORT
+def test_a_full_outbox_keeps_nacked_messages(start, endpoint):
+    endpoint.observer.declare_queue("full", durable=True, arguments=BOUNDED)
+    endpoint.observer.bind_queue("full", "amq.fanout")
+    endpoint.fill("full", [b""])
+    endpoint.go_down()
+    program = start({"max_messages": 1})
+    program.channel.publish("amq.fanout", "", b"nacked")
+    endpoint.come_up()
+    with pytest.raises(MessageNacked):
+        program.flush()
+    with pytest.raises(BufferFull):
+        program.publish(b"x")
+    assert [each.body for each in program.buffer.refused] == [b"nacked"]
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+@IN_MEMORY_TOO
+def test_a_publish_with_a_confirm_timeout_is_buffered(start, endpoint, store):
+    program = start(store)
+    channel = program.connection.channel(confirm=True)
+    endpoint.go_down()
+    for body, timeout in zip(numbered(3), (None, TIMEOUT, None), strict=True):
+        channel.publish("", "q", body, confirm_timeout=timeout)
+    endpoint.come_up()
+    assert (program.flush(), endpoint.take_all("q")) == (0, numbered(3))
+
+
+@ONE_TRANSPORT
+def test_an_empty_dict_selects_the_default_buffer(client, endpoint):
+    assert client.connect(endpoint, buffer={}).real.buffer is not None
+
+
+def test_a_buffer_cannot_be_added_to_an_existing_connection():
+    with Connection("memory://") as connection:
+        connection.transport_options["buffer"] = True
+        with pytest.raises(ValueError, match="cannot be added later"):
+            connection.Producer().publish(b"x")
 
 
 @ONE_TRANSPORT
@@ -291,3 +385,57 @@ def test_a_killed_program_loses_no_published_message(start, endpoint, tmp_path, 
     while (message := endpoint.observer.get("q", no_ack=True)) is not None:
         by_id[message.properties["message_id"]] = message.body
     assert list(by_id.values()) in (numbered(len(published)), numbered(len(published) + 1))
+
+
+EXITING = """
+import asyncio, gc, multiprocessing, sys
+from minibroker_client import Connection, aio
+client, url, timeout, where = sys.argv[1:]
+options = {"connect_timeout": float(timeout), "transport_options": {"buffer": True}}
+
+async def publish():
+    if client == "asyncio":
+        await (await (await aio.connect(url, **options)).channel()).publish("", "q", b"x")
+    else:
+        Connection(url, **options).default_channel.publish("", "q", b"x")
+    gc.collect()
+    print(flush=True)
+
+if where == "child":
+    multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(publish())).start()
+else:
+    asyncio.run(publish())
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
+@pytest.mark.parametrize("writer", CLIENTS)
+@pytest.mark.parametrize("where", ["main", "child"] if sys.platform == "linux" else ["main"])
+@pytest.mark.parametrize("comes_up", [False, True])
+def test_an_exit_without_closing_waits_for_memory_and_logs_a_loss(
+    endpoint, writer, where, comes_up
+):
+    endpoint.observer.declare_queue("q", durable=True)
+    endpoint.go_down()
+    timeout = TIMEOUT if comes_up else 0.05
+    command = [sys.executable, "-c", EXITING, writer, endpoint.url, str(timeout), where]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        process.stdout.readline()
+        if comes_up:
+            endpoint.come_up()
+        log = process.communicate(timeout=2 * TIMEOUT)[1].decode()
+    assert "Traceback" not in log
+    assert log.count("1 unconfirmed messages were discarded") == (not comes_up)
+    assert endpoint.take_all("q") == [b"x"] * comes_up
+
+
+@ONE_TRANSPORT
+def test_an_unclosed_connection_is_freed_once_its_messages_are_confirmed(endpoint):
+    endpoint.observer.declare_queue("q", durable=True)
+    with Connection(endpoint.url, transport_options={"buffer": True}) as first:
+        first.default_channel.publish("", "q", b"x")
+        assert first.buffer in unfinished
+        with first.clone() as second:
+            second.connect()
+        assert first.buffer not in unfinished

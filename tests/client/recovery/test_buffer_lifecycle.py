@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 
 import pytest
 
 from minibroker import Broker
 from minibroker_client import Connection, Queue
-from minibroker_client.exceptions import MessageReturned, RecoverableConnectionError
+from minibroker_client.exceptions import (
+    MessageReturned,
+    OperationalError,
+    RecoverableConnectionError,
+)
 from minibroker_client.network.protocol.amqp_client import AMQPChannel
 
 from ...support.proxy import Proxy
@@ -27,6 +32,11 @@ def directory(tmp_path):
 def options(request, directory):
     outbox = {"directory": str(directory), "fsync": "never"}
     return {"buffer": outbox if request.param == "outbox" else True, **LONG_DELAYS}
+
+
+def close_discarding(connection):
+    with suppress(OperationalError):  # raised for the messages of an in-memory buffer
+        connection.close()
 
 
 def assert_stays_closed(connection, directory):
@@ -109,7 +119,8 @@ def test_an_earlier_channel_does_not_reopen_a_closed_connection(
     connection = Connection(proxy.url(), transport_options={**options, "interval_start": 0})
     producer = connection.Producer()
     producer.publish(b"1", routing_key="q")
-    connection.close()
+    connection.connect_timeout = 0.01 if offline else TIMEOUT
+    close_discarding(connection)
     proxy.refusing = False
     with pytest.raises(RecoverableConnectionError):
         call(producer)
@@ -122,7 +133,9 @@ def test_closing_ends_another_threads_flush(proxy, options, directory):
     connection.Producer().publish(b"1", routing_key="q")
 
     def close_in_another_thread(_seconds):
-        closing = threading.Thread(target=connection.close)
+        del connection.sleep
+        connection.connect_timeout = 0.01
+        closing = threading.Thread(target=close_discarding, args=(connection,))
         closing.start()
         closing.join(TIMEOUT)
         proxy.refusing = False
@@ -193,7 +206,7 @@ def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, prox
     connection.connect_timeout = 0.01  # how long `close` waits for confirms
     proxy.discarding = True
     publisher = threading.Thread(target=channel.publish, args=("", "q", b"1"), daemon=True)
-    closer = threading.Thread(target=connection.close, daemon=True)
+    closer = threading.Thread(target=close_discarding, args=(connection,), daemon=True)
     lifecycle = connection._engine.lifecycle
     publisher.start()
     wait_until(lambda: connection.buffer._sender.in_flight)

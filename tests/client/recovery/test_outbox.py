@@ -493,7 +493,7 @@ def test_a_full_outbox_drops_only_optional_messages_and_then_raises(
         for number in range(7):
             producer.publish(b"%d" % number, exchange=WORK, routing_key="event")
         assert flush_and_count(connection) == 3
-        assert "dropped an undeliverable message" in caplog.text
+        assert "dropped an unroutable message" in caplog.text
         for _ in range(3):
             producer.publish(b"job", routing_key="nowhere")
         assert flush_and_count(connection) == 3
