@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import AbstractContextManager, closing
 from functools import cache
 from itertools import count
+from queue import Empty
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 
 from .blocking.declaring import maybe_declare
+from .blocking.pulling import Puller
 from .channel import Channel
 from .exchange import Exchange
-from .message import Message
+from .lifecycle import trace_hooks
+from .lifecycle.prefetching import ack_and_convert
+from .message import Message, SettledMessage
 from .queue import Queue
 from .serialization import registry
 from .transport.deadlines import ReplyDeadline
@@ -174,8 +178,9 @@ def drain_consumer(
 ) -> Iterator[tuple[Any, Message]]:
     """Start a consumer and iterate over its messages.
 
-    When the iteration ends, including by `break`, the consumer is cancelled and prefetched messages
-    that were not yielded are requeued.
+    Messages are taken one at a time, unless the channel has a prefetch limit. When the iteration
+    ends, including by `break`, the consumer is cancelled and prefetched messages that were not
+    yielded are requeued.
 
     Args:
         consumer: The consumer. Its own callbacks are replaced.
@@ -187,9 +192,59 @@ def drain_consumer(
     Yields:
         `(body, message)` for each message.
     """
+    extra_callbacks, puller = list(callbacks or ()), Puller(consumer)
+    if consumer.on_message is None and puller.applies():
+        messages = _pull(consumer, puller, limit, timeout)
+    else:
+        messages = _prefetch(consumer, limit, timeout)
+    with closing(messages):
+        for body, message in messages:
+            for callback in extra_callbacks:
+                callback(body, message)
+            yield body, message
+
+
+def _pull(
+    consumer: Consumer, puller: Puller, limit: int | None, timeout: float | None
+) -> Generator[tuple[Any, Message], None, None]:
+    received: dict[int | None, tuple[Any, Queue]] = {}
+
+    def keep(body: Any, message: Any) -> None:
+        assert puller.source is not None
+        received[message.delivery_tag] = body, puller.source
+        consumer._buffer.append(message)
+
+    def is_auto_ack(queue: Queue) -> bool:
+        return queue.no_ack if consumer.no_ack is None else consumer.no_ack
+
+    consumer.callbacks, no_ack = [keep], all(map(is_auto_ack, consumer.queues))
+    try:
+        for done in range(limit) if limit else count():
+            try:
+                message = puller.pull(no_ack, timeout)
+            except Empty:
+                reraise_interrupt()
+                continue
+            if message is None:  # the application has set a prefetch limit inside its loop
+                yield from _prefetch(consumer, limit and limit - done, timeout)
+                return
+            body, queue = received.pop(message.delivery_tag)
+            if is_auto_ack(queue) and not message.acknowledged:
+                message = ack_and_convert(message, SettledMessage)
+            if trace_hooks.tracer is not None:
+                trace_hooks.tracer.on_received(message, queue.name)
+            yield body, message
+    finally:
+        with ReplyDeadline(None if timeout is None else 0):
+            puller.close()
+        consumer._buffer.clear()  # auto-ack messages, which cannot be requeued
+
+
+def _prefetch(
+    consumer: Consumer, limit: int | None, timeout: float | None
+) -> Generator[tuple[Any, Message], None, None]:
     buffer = consumer._buffer
     bodies: dict[Message, Any] = {}
-    extra_callbacks = list(callbacks or ())
 
     def keep(body: Any, message: Any) -> None:
         bodies[message] = body
@@ -198,17 +253,14 @@ def drain_consumer(
     consumer.callbacks = [keep]
     try:
         with ReplyDeadline(timeout):
-            consumer._start_prefetching(max_messages=limit)
+            consumer._start_prefetching()
         for _ in eventloop(
             consumer.channel._client, limit=limit, timeout=timeout, ignore_timeouts=True
         ):
             while buffer:
                 prefetched = buffer.popleft()
                 body = bodies.pop(prefetched) if prefetched in bodies else prefetched.payload
-                message = consumer._hand_out(prefetched)
-                for callback in extra_callbacks:
-                    callback(body, message)
-                yield body, message
+                yield body, consumer._hand_out(prefetched)
     finally:
         with ReplyDeadline(None if timeout is None else 0):
             consumer._stop_consuming()

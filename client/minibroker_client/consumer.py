@@ -16,7 +16,7 @@ from minibroker.common.signals import is_interrupt, reraise_interrupt
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .lifecycle import trace_hooks
-from .lifecycle.consumers import QUORUM_PREFETCH, has_delivery_limit
+from .lifecycle.consumers import has_delivery_limit
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.prefetching import (
     ack_and_convert,
@@ -249,27 +249,10 @@ class Consumer:
             self.channel._lifecycle.consumers.allow_quiet_end(tag)
         return tag
 
-    def _start_prefetching(
-        self, no_ack: bool | None = None, max_messages: int | None = None
-    ) -> None:
-        """Start consuming for a pull-style API, which reads each message through `_hand_out`.
-
-        `max_messages` is the number of messages that the application will read, or `None` if
-        unknown. If a queue has a delivery limit and the channel has no prefetch limit, prefetch is
-        capped at `max_messages` or `QUORUM_PREFETCH`, whichever is lower.
-        """
+    def _start_prefetching(self, no_ack: bool | None = None) -> None:
+        """Start consuming for a pull-style API, which reads each message through `_hand_out`."""
         channel, self._is_pulled = self.channel, True
         self._ack_on_read_tags &= {tag for tag, _ in self._active.values()}
-        if not channel._lifecycle.prefetch and any(
-            has_delivery_limit(each.queue_arguments) for each in self.queues
-        ):
-            channel.qos(min(max_messages or QUORUM_PREFETCH, QUORUM_PREFETCH))
-            try:
-                self._start_prefetching(no_ack)
-            finally:
-                channel.qos(0)
-                channel._lifecycle.clear_prefetch()
-            return
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
             if self.consuming_from(queue):

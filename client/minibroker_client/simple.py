@@ -15,7 +15,7 @@ from minibroker.common.interrupts import uninterruptible
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 
-from .blocking.pulling import Puller, can_pull, empty_error
+from .blocking.pulling import Puller, empty_error
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exceptions import AccessRefused
@@ -57,7 +57,6 @@ class SimpleBase:
     """
 
     Empty = Empty
-    _puller: Puller | None = None
     _consuming = False
 
     def __init__(
@@ -76,8 +75,7 @@ class SimpleBase:
         """Prefetched messages that `get` has not yet returned."""
         self.channel._buffers[id(self.buffer)] = self.buffer
         self._in_process = self.channel._is_embedded
-        if can_pull(self.queue, self.channel._client.parameters.transport):
-            self._puller = Puller(consumer, self.queue, self._in_process)
+        self._puller = Puller(consumer, protects_quorum=True)
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
@@ -96,8 +94,8 @@ class SimpleBase:
     @uninterruptible
     def __del__(self) -> None:
         """Close the queue object, because its prefetched messages can no longer be read."""
-        puller = self._puller
-        if not (self._consuming or (puller and puller.holds_undecodable)):
+        puller = vars(self).get("_puller")  # the constructor may have failed
+        if not (self._consuming or (puller and puller.needs_closing)):
             return
         with suppress(Exception):  # The connection may be lost or the interpreter exiting.
             if next(reversed(_gc_phases)) == "start":
@@ -114,8 +112,8 @@ class SimpleBase:
     def get(self, block: bool = True, timeout: float | None = None) -> Message:
         """Return the next message, waiting for one if necessary.
 
-        On `memory://` and `file://`, only the returned message leaves the queue,
-        unless the channel has a prefetch limit. Other transports prefetch, as Kombu does.
+        Only the returned message leaves the queue. For a faster loop, set a prefetch limit before
+        the first call, with `consumer.qos(prefetch_count=100)`.
 
         Args:
             block: Wait for a message. If false, this is equivalent to `get_nowait`.
@@ -132,12 +130,11 @@ class SimpleBase:
             return self.get_nowait()
         if self.buffer:
             self.buffer.discard_stale(self.channel._transport)
-        if not (self._consuming or self.buffer):
-            if self._puller is not None:
-                pulled = self._puller.pull(self.no_ack, timeout)
-                if pulled is not None:
-                    return pulled
-            timeout = self._start_consuming(timeout)
+        if not self._consuming:
+            if (pulled := self._puller.pull(self.no_ack, timeout)) is not None:
+                return pulled
+            if not self.buffer:
+                timeout = self._start_consuming(timeout)
         message = self._wait(timeout)
         if not (self.consumer._ack_on_read_tags or self.channel._directory_id):
             return message
@@ -192,7 +189,8 @@ class SimpleBase:
         """
         self.buffer.discard_stale(self.channel._transport)
         if self.buffer:
-            return self.consumer._hand_out(self.buffer.popleft())
+            pulled = None if self._consuming else self._puller.pull(self.no_ack, 0)
+            return self.consumer._hand_out(self.buffer.popleft()) if pulled is None else pulled
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)
         if message is None:
             raise empty_error(self.channel, self.queue)
@@ -251,8 +249,7 @@ class SimpleBase:
         """
         self._consuming = False
         self.consumer._stop_consuming()
-        if self._puller is not None:
-            self._puller.close()
+        self._puller.close()
 
     def __len__(self) -> int:
         return self.qsize()

@@ -155,6 +155,7 @@ def test_a_loop_over_two_queues_requeues_prefetched_messages_once(
 ) -> None:
     for number in range(2):
         Producer(channel).publish(number, JOBS.name)
+    channel.qos(2)
     loop = drain_consumer(channel.Consumer([JOBS, Queue(exclusive=True)]), limit=None)
     _, message = next(loop)
     connection.drain_events(timeout=TIMEOUT)

@@ -40,6 +40,7 @@ def test_an_iterator_prefetches_without_a_timeout(broker, kind):
             queue = await channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
             for body in b"a", b"b":
                 await channel.publish("", "q", body)
+            await channel.qos(10)
             async with queue.iterator(no_ack=True) as messages:
                 assert (await anext(messages)).body == b"a"
                 assert has_consumer_after_an_hour(broker)

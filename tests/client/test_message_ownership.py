@@ -17,7 +17,7 @@ from minibroker import Broker
 from minibroker_client import Connection, Queue, aio
 from minibroker_client.common import collect_replies, drain_consumer, itermessages
 from minibroker_client.exceptions import ContentDisallowed
-from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
+from minibroker_client.lifecycle.consumers import FEW_ACKS
 from minibroker_client.mixins import ConsumerMixin
 
 from ..support.servers.shared import rabbitmq_vhost
@@ -449,20 +449,20 @@ def test_cancelling_fetches_no_message_that_would_exceed_its_delivery_limit(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("seen", [0, QUORUM_PREFETCH + 1])
+@pytest.mark.parametrize("seen", [0, FEW_ACKS + 1])
 def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
     url: str, connection: Connection, seen: int
 ) -> None:
-    arguments = {"x-queue-type": "quorum", "x-delivery-limit": QUORUM_PREFETCH + 2}
-    workers, got = [connection.channel() for _ in range(QUORUM_PREFETCH + 4)], list[object]()
-    unseen = len(workers) * (QUORUM_PREFETCH + 1)
+    arguments = {"x-queue-type": "quorum", "x-delivery-limit": FEW_ACKS + 2}
+    workers, got = [connection.channel() for _ in range(FEW_ACKS + 4)], list[object]()
+    unseen = len(workers) * (FEW_ACKS + 1)
     producer = connection.Producer(connection.channel(), routing_key="jobs")
     producer.channel.confirm_select()
     with producer.batch():
         for number in range(unseen + 1):
             producer.publish(number, declare=[Queue("jobs", queue_arguments=arguments)])
     for channel in workers:
-        channel.qos(QUORUM_PREFETCH + 1)
+        channel.qos(FEW_ACKS + 1)
         channel.consume("jobs", got.append, tag="t")
     while len(got) < seen * len(workers):
         connection.drain_events(timeout=100)

@@ -35,7 +35,7 @@ PROGRAMS = {
         124,
         NETWORK | {"minibroker.storage", "minibroker_client"},
     ),
-    "memory": (PUT, 203, NETWORK | {"minibroker.storage"}),
+    "memory": (PUT, 204, NETWORK | {"minibroker.storage"}),
     "file": (PUT, 245, NETWORK),
     "amqp": (PUT, 124, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }

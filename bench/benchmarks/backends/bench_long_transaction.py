@@ -43,6 +43,7 @@ class JobQueue:
         self._send(jobs)
         with Connection(self.server.url, transport_options={"ack_window": 500}) as connection:
             queue = connection.SimpleQueue("jobs")
+            queue.consumer.qos(prefetch_count=500)
             for _ in range(jobs):
                 queue.get(timeout=60).ack()
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from functools import partial
+from inspect import isawaitable
 from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -26,12 +28,13 @@ from ..exceptions import (
 )
 from ..lifecycle import trace_hooks
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
-from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
+from ..lifecycle.consumers import CancelCallback, needs_lasting_consumer
 from ..lifecycle.missing_queues import (
     await_missing_queues,
     needs_node_check,
     suspend_if_node_is_down,
 )
+from ..lifecycle.pulling import has_limit
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
@@ -52,6 +55,7 @@ if TYPE_CHECKING:
     from .async_connection import Connection
 
 T = TypeVar("T")
+MAX_PREFETCH = 0xFFFF
 ERRORS = (AMQPError, OSError)
 CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
 """The errors of a call whose connection is lost or cannot be established."""
@@ -90,6 +94,8 @@ class Channel:
         self.iterators: set[QueueIterator] = set()
         self._backlogs: dict[str, Backlog] = {}
         """The backlogs of the consumers with callbacks, by tag."""
+        self._changing_prefetch = asyncio.Lock()
+        """Held by `qos`, and while a consumer starts with a temporary prefetch limit."""
         self._for_one_publish = False
         """Whether the channel was opened for one publish, so that any error belongs to it."""
         self._awaiting_queues: asyncio.Task[None] | None = None
@@ -656,8 +662,9 @@ class Channel:
             exclusive: Require this to be the queue's only consumer.
             arguments: Consumer arguments, such as `x-priority` or `x-stream-offset`.
             on_cancel: Called with the consumer tag if the broker ends the consumer.
-            limit: The maximum number of concurrent callback tasks. Messages that are still waiting
-                for a task when the consumer is cancelled are requeued.
+            limit: The maximum number of concurrent callback tasks. Without a prefetch limit, the
+                consumer also takes only that many messages. Messages that are still waiting for a
+                task when the consumer is cancelled are requeued.
 
         Returns:
             The consumer tag.
@@ -673,10 +680,16 @@ class Channel:
             callback = trace_hooks.tracer.trace_callback(callback)
         backlog = self._new_backlog()
         handler = ConsumerCallback(callback, limit, backlog)
+        declared = self._client._topology.queues.get(queue)
+        may_restart = not (no_ack or exclusive or needs_lasting_consumer(declared))
+        prefetch = min(limit or 0, MAX_PREFETCH) if may_restart else 0
+        is_limited = prefetch and not has_limit(self._lifecycle.prefetch)
         tag = await self._start_consumer(
-            queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog
+            queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog, prefetch
         )
         self._backlogs[tag] = backlog
+        if is_limited:
+            handler.prevent_stalls(partial(self._restart, tag))
         return tag
 
     def _new_backlog(self) -> Backlog:
@@ -697,17 +710,14 @@ class Channel:
         arguments: Arguments,
         on_cancel: CancelCallback | None,
         backlog: Backlog,
-        limit_prefetch: bool = False,
+        default_prefetch: int = 0,
     ) -> str:
         """Start a consumer whose callback may put messages into `backlog`, and return its tag.
 
         If the calling task is cancelled, the consumer is stopped and its messages are requeued.
-        With `limit_prefetch`, the limit is `QUORUM_PREFETCH` unless the channel has one.
+        `default_prefetch` is the consumer's prefetch limit unless the channel has one.
         """
         lifecycle = self._lifecycle
-        if lifecycle.prefetch or no_ack or self._shell.is_synchronous:
-            limit_prefetch = False
-        limit = spec.BasicQos(0, QUORUM_PREFETCH, False)
         build = SettledIncomingMessage if no_ack else IncomingMessage
         accept = self._client._accept
         is_abandoned = False
@@ -718,23 +728,26 @@ class Channel:
             else:
                 callback(build(delivery, self, accept))  # type: ignore[arg-type]  # has ack and reject
 
-        consumer = lifecycle.new_consumer(
-            queue, receive, no_ack, exclusive, arguments, (limit,) if limit_prefetch else None
-        )
+        limit = spec.BasicQos(0, default_prefetch, False)
 
         def send(raw: ChannelIO) -> MaybeAwaitable[str]:
             return consumer.start(raw, tag)
 
-        async def send_with_limit(raw: ChannelIO) -> str:
+        def send_with_limit(raw: ChannelIO) -> MaybeAwaitable[str]:
             # The three methods are sent together, so that no other task's can come between them.
-            calls = raw.call(limit), send(raw), raw.call(spec.BasicQos(0, 0, False))
-            return (await asyncio.gather(*cast("tuple[Awaitable[str], ...]", calls)))[1]
+            replies = raw.call(limit), send(raw), raw.call(spec.BasicQos(0, 0, False))
+            return _second_of(replies) if any(map(isawaitable, replies)) else replies[1]
 
         try:
-            started: str = await self._request(
-                send_with_limit if limit_prefetch else send,
-                lambda started: lifecycle.undo_consume(consumer, started, backlog),
-            )
+            async with self._changing_prefetch if default_prefetch else nullcontext():
+                is_limited = default_prefetch and not has_limit(lifecycle.prefetch)
+                consumer = lifecycle.new_consumer(
+                    queue, receive, no_ack, exclusive, arguments, (limit,) if is_limited else None
+                )
+                started: str = await self._request(
+                    send_with_limit if is_limited else send,
+                    lambda started: lifecycle.undo_consume(consumer, started, backlog),
+                )
         except asyncio.CancelledError:
             is_abandoned = not no_ack
             raise
@@ -779,6 +792,16 @@ class Channel:
         """Restart a consumer if it is paused."""
         if tag in self._lifecycle.consumers.paused:
             self._client.undoing.undo(self._lifecycle.resume_consumer(tag))
+
+    def _restart(self, tag: str) -> asyncio.Task[None]:
+        """Restart a consumer, so that its unacked messages no longer count toward its limit."""
+
+        async def restart() -> None:
+            if (consumer := self._lifecycle.consumers.pause(tag)) is not None:
+                await consumer.stop(self._transport, tag, dispatch=True)
+                await self._lifecycle.resume_consumer(tag)
+
+        return self._client.undoing.undo(restart())
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch one message from a queue without waiting for one to arrive.
@@ -880,7 +903,8 @@ class Channel:
             global_: Apply the limit to the channel as a whole. By default it applies separately to
                 each consumer that is started afterwards.
         """
-        await self._call(spec.BasicQos(0, prefetch_count, global_))
+        async with self._changing_prefetch:
+            await self._call(spec.BasicQos(0, prefetch_count, global_))
 
     @uninterruptible_if_embedded
     async def recover(self, requeue: bool = True) -> None:
@@ -946,6 +970,10 @@ class Channel:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+async def _second_of(replies: tuple[MaybeAwaitable[Any], ...]) -> Any:
+    return (await asyncio.gather(*map(resolve, replies)))[1]
 
 
 async def _close(raw: ChannelIO) -> None:

@@ -12,9 +12,11 @@ from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import has_delivery_limit
 from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
+from ..lifecycle.pulling import has_limit, is_prefetching_harmless
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of
+from .pulling import AsyncPuller
 
 if TYPE_CHECKING:
     from .async_channel import Channel
@@ -47,8 +49,9 @@ class Queue:
     ) -> QueueIterator:
         """Create an iterator over the queue's messages, for `async with` and `async for`.
 
+        The iterator takes one message at a time, unless `Channel.qos` has set a prefetch limit.
         When the `async with` block ends, the consumer is cancelled and unread prefetched messages
-        are requeued in order. Set the prefetch limit with `Channel.qos`.
+        are requeued in order.
 
         Args:
             no_ack: Yield messages that need no ack.
@@ -174,17 +177,22 @@ class QueueIterator:
         self._queue = queue
         self.channel = channel = queue.channel
         declared = channel._client._topology.queues.get(queue.name)
+        self._may_prefetch = is_prefetching_harmless(queue.name, declared, exclusive)
+        """Whether the consumer prefetches even without a prefetch limit."""
         ends = declared is not None and (declared.exclusive or declared.auto_delete)
-        self._acks_on_read = no_ack and should_ack_on_read(queue.name, ends, channel._transactional)
+        self._acks_on_read = no_ack and should_ack_on_read(
+            queue.name, ends and self._may_prefetch, channel._transactional
+        )
         """Whether each message is acked when it is read."""
-        self._limits_prefetch = declared is not None and has_delivery_limit(declared.arguments)
-        if self._acks_on_read and self._limits_prefetch:
+        if self._acks_on_read and declared is not None and has_delivery_limit(declared.arguments):
             arguments = without_consumer_timeout(arguments)
         self._options = no_ack and not self._acks_on_read, exclusive, arguments
         self._messages = channel._new_backlog()
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._tag: str | None = None
         """The consumer tag, while the consumer still has to be cancelled."""
+        self._puller: AsyncPuller | None = None
+        """The owner of the consumer instead, if the iterator takes one message at a time."""
         self._until_yield = MESSAGES_PER_ITERATION
         self._begun = False
         self._starting = asyncio.Lock()
@@ -198,14 +206,20 @@ class QueueIterator:
 
     @uninterruptible_if_embedded
     async def __aenter__(self) -> Self:
-        no_ack, exclusive, arguments = self._options
-        channel = self.channel
+        no_ack, exclusive, _ = self._options
+        channel, name = self.channel, self._queue.name
         channel.iterators.add(self)
         try:
-            self._tag = await channel._start_consumer(
-                self._queue.name, self._on_message, "", no_ack, exclusive, arguments, self._end,
-                self._messages, self._limits_prefetch,
-            )  # fmt: skip
+            if self._may_prefetch or no_ack or has_limit(channel._lifecycle.prefetch):
+                self._tag = await self._consume()
+            else:
+                self._puller = puller = AsyncPuller(
+                    channel, name, exclusive, self._messages, self._consume_one,
+                    self._on_consumer_added,
+                )  # fmt: skip
+                if puller.keeps_consumer:
+                    await puller.start_consumer()
+                    self._puller = puller  # again, in case the iterator was closed meanwhile
         except BaseException:
             channel.iterators.discard(self)
             raise
@@ -217,11 +231,29 @@ class QueueIterator:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    async def _consume(self, default_prefetch: int = 0) -> str:
+        no_ack, exclusive, arguments = self._options
+        return await self.channel._start_consumer(
+            self._queue.name, self._on_message, "", no_ack, exclusive, arguments, self._end,
+            self._messages, default_prefetch,
+        )  # fmt: skip
+
+    async def _consume_one(self) -> str:
+        tag = await self._consume(default_prefetch=1)
+        self._messages.tag = ""  # or the backlog would resume a consumer that the puller has paused
+        return tag
+
+    def _on_consumer_added(self, error: Exception | None) -> None:
+        self._error = self._error or error
+        self._wake(len(self._waiters))
+
     async def close(self) -> None:
         """Cancel the consumer and wait until unread prefetched messages have been requeued."""
-        cancelling = self._start_cancelling()
-        if cancelling is not None:
+        starting = None if self._puller is None else self._puller.starting
+        for cancelling in self._start_cancelling():
             await self.channel._client.undoing.end_of(cancelling)
+        if starting is not None:
+            await asyncio.wait([starting])
 
     async def aclose(self) -> None:
         """Close the iterator. This is the name for `close` that `contextlib.aclosing` calls."""
@@ -230,22 +262,23 @@ class QueueIterator:
     def _abandon(self) -> None:
         """Start closing, from any thread. The connection's next call waits until that is done."""
         loop = self._loop
-        if self._tag is None or loop.is_closed():
+        if (self._tag is None and self._puller is None) or loop.is_closed():
             return
         if asyncio._get_running_loop() is loop:
             self._start_cancelling()
         else:
             loop.call_soon_threadsafe(self._start_cancelling)
 
-    def _start_cancelling(self) -> asyncio.Task[None] | None:
-        """End the iteration. Returns the task that cancels the consumer, if there still is one."""
+    def _start_cancelling(self) -> list[asyncio.Task[None]]:
+        """End the iteration. Returns the tasks that cancel the remaining consumers."""
         channel = self.channel
-        tag, self._tag = self._tag, None
+        tags = [] if self._tag is None else [self._tag]
+        if self._puller is not None:
+            tags += self._puller.close()
+        self._tag = self._puller = None
         self._end()
         channel.iterators.discard(self)
-        if tag is None:
-            return None
-        return channel._stop_consumer(tag, self._messages)
+        return [channel._stop_consumer(tag, self._messages) for tag in tags]
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return self if self._begun else ForLoopIterator(self)
@@ -272,11 +305,16 @@ class QueueIterator:
                 raise StopAsyncIteration
             await self._wait()
         message = self._messages.take()
+        if self._puller is not None:
+            self._puller.on_read()
+            self._wake(1)  # another waiting task must request its own message
         if self.channel._directory_id:
             hand_out(message)
         return ack_and_convert(message, SettledIncomingMessage) if self._acks_on_read else message
 
     async def _wait(self) -> None:
+        if self._puller is not None:
+            self._puller.request()
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         try:
@@ -290,6 +328,10 @@ class QueueIterator:
 
     def _on_message(self, message: IncomingMessage) -> None:
         self._messages.put(message)
+        if self._puller is not None:
+            self._puller.on_message(message, bool(self._waiters))
+            if self._puller.starting is not None:
+                return  # the puller may first have to pause the new consumer
         self._wake(1)
 
     def _wake(self, count: int) -> None:
@@ -309,6 +351,8 @@ class QueueIterator:
         With an `error`, the consumer will not be restored, and iteration raises the error.
         """
         self._messages.discard_unacked()
+        if self._puller is not None:
+            self._puller.consumers.forget_deliveries()
         if error is not None and self._error is None:
             self._error = error
             self._wake(len(self._waiters))

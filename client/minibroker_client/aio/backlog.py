@@ -71,7 +71,11 @@ class ConsumerCallback:
         self._function = function
         self._limit = limit
         self._backlog = backlog
-        self._tasks: set[asyncio.Future[Any]] = set()
+        self._tasks: dict[asyncio.Future[Any], IncomingMessage] = {}
+        self._restart: Callable[[], asyncio.Task[None]] | None = None
+        self._restarting: asyncio.Task[None] | None = None
+        self._has_left_unacked = False
+        """Whether a callback has ended without settling its message since the last restart."""
 
     @interruptible
     def __call__(self, message: Any) -> None:
@@ -81,14 +85,36 @@ class ConsumerCallback:
             return
         if message.channel._directory_id:
             hand_out(message)  # a task inherits it
-        result = self._function(message)
+        try:
+            result = self._function(message)
+        except Exception:
+            self._after(message)
+            raise
         if result is not None and isawaitable(result):
             task = asyncio.ensure_future(result)
-            self._tasks.add(task)
+            self._tasks[task] = message
             task.add_done_callback(self._done)
+        elif self._limit is not None:
+            self._after(message)
+
+    def prevent_stalls(self, restart: Callable[[], asyncio.Task[None]]) -> None:
+        """Restart the consumer whenever unacked messages use up part of its prefetch limit."""
+        self._restart = restart
+        self._restart_if_needed()
+
+    def _after(self, message: IncomingMessage) -> None:
+        if self._limit is not None:
+            self._has_left_unacked |= not message.acknowledged or message.channel._transactional
+            self._restart_if_needed()
+
+    def _restart_if_needed(self, _finished: object = None) -> None:
+        is_restarting = self._restarting is not None and not self._restarting.done()
+        if self._restart and self._has_left_unacked and not (self._backlog or is_restarting):
+            self._has_left_unacked, self._restarting = False, self._restart()
+            self._restarting.add_done_callback(self._restart_if_needed)
 
     def _done(self, task: asyncio.Future[Any]) -> None:
-        self._tasks.discard(task)
+        message = self._tasks.pop(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
             _report(task, error)
@@ -97,6 +123,7 @@ class ConsumerCallback:
                 self(self._backlog.take())
             except Exception as failure:  # noqa: BLE001 -- one message must not stop the others
                 _report(task, failure)
+        self._after(message)
 
 
 def _report(task: asyncio.Future[Any], error: BaseException) -> None:

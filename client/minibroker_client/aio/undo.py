@@ -67,9 +67,11 @@ class UndoTasks:
             task.add_done_callback(tasks.discard)
         return task
 
-    def undo(self, work: Coroutine[Any, Any, object]) -> None:
+    def undo(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine as a task that is not awaited."""
-        self.start(work).add_done_callback(_report_error)
+        task = self.start(work)
+        task.add_done_callback(_report_error)
+        return task
 
     async def finish(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to its end, even if the calling task is cancelled."""

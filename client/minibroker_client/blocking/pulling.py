@@ -1,54 +1,84 @@
-"""Taking one message at a time from a queue, for a blocking `SimpleQueue.get`.
+"""Taking one message at a time, for a blocking `SimpleQueue.get` and `drain_consumer`.
 
-A lasting consumer cannot do that. Without a prefetch limit it receives the whole backlog. With a
-limit it takes the next message as soon as one is acked, and stalls an application that gets several
-messages before it acks them. So a ready message is fetched with `basic.get`, and a consumer with a
-prefetch limit of 1 exists only while the queue is empty and the application is waiting.
+A lasting consumer cannot do that. Without a prefetch limit it receives the whole backlog, and with
+a limit it takes the next message as soon as one is acked. So a ready message is fetched with
+`basic.get`, and a consumer with a prefetch limit of 1 exists only while the queue is empty and the
+application is waiting. Only a queue that depends on having a consumer keeps it.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from queue import Empty
+from typing import TYPE_CHECKING, TypeAlias
 
 from minibroker.common.publish_roles import hand_out
 from minibroker.common.real_time import monotonic
-from minibroker.common.signals import reraise_interrupt, suppress_errors
+from minibroker.common.signals import is_interrupt, reraise_interrupt, suppress_errors
 from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import PSEUDO_QUEUE
 
 from ..channel import Channel
-from ..consumer import Consumer
+from ..exceptions import ChannelException
 from ..lifecycle.channel import ChannelState
-from ..lifecycle.consumers import StartedConsumer, change_prefetch, has_delivery_limit
+from ..lifecycle.consumers import (
+    StartedConsumer,
+    change_prefetch,
+    has_delivery_limit,
+    needs_lasting_consumer,
+)
 from ..lifecycle.deliveries import DeliveryBuffer
-from ..lifecycle.prefetching import ack_and_convert
+from ..lifecycle.prefetching import ack_and_convert, without_consumer_timeout
+from ..lifecycle.pulling import (
+    ONE_AT_A_TIME,
+    SingleConsumers,
+    has_limit,
+    is_prefetching_harmless,
+    is_test_broker,
+)
+from ..lifecycle.reply_texts import is_queue_unavailable
 from ..message import ReceivedMessage, SettledMessage
 from ..queue import Queue
-from ..transport.base import ClientChannel, Delivery, Fetched
-from ..transport.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
+from ..transport.base import Arguments, ClientChannel, Delivery, Fetched
+from ..transport.deadlines import (
+    REPLY_GRACE,
+    ReplyDeadline,
+    ReplyTimeout,
+    current_deadline,
+    time_until,
+)
 from ..transport.steps import TRANSPORT_ERRORS, run
 
-ONE_AT_A_TIME = (spec.BasicQos(0, 1, False),)
+if TYPE_CHECKING:
+    from ..consumer import Consumer
+
+Arrival: TypeAlias = tuple[Delivery, Queue, ClientChannel]
+LONG_WAIT = 0.1
+"""Seconds in which a new consumer can be expected to receive a ready message."""
 OPEN = ChannelState.OPEN  # a module constant is several times faster than an enum attribute
 
 
-def can_pull(queue: Queue, scheme: str) -> bool:
-    """Return whether a queue can be read without a lasting consumer, and should be by default."""
-    arguments = queue.queue_arguments or {}
-    if (
-        queue.auto_delete
-        or queue.name == PSEUDO_QUEUE
-        or arguments.get("x-single-active-consumer")
-        or arguments.get("x-queue-type") == "stream"
-    ):
+def _declaration(channel: Channel, queue: Queue) -> spec.QueueDeclare | None:
+    """Return what is known about a queue, or `None` if only its name is."""
+    declared = channel._client._engine.lifecycle.topology.queues.get(queue.name)
+    is_local = channel._client.parameters.transport in LOCAL_SCHEMES
+    is_described = queue.queue_arguments or queue.exclusive or queue.auto_delete
+    if declared is not None or queue.name == PSEUDO_QUEUE or not (is_described or is_local):
+        return declared
+    return spec.QueueDeclare(
+        queue.name, False, queue.durable, queue.exclusive, queue.auto_delete,
+        arguments=dict(queue.queue_arguments or {}),
+    )  # fmt: skip
+
+
+def _is_test_server(channel: Channel) -> bool:
+    socket = channel._transport.socket_channel
+    if socket is None or channel._client.parameters.is_shared_directory:
         return False
-    # Requeuing a prefetched message would count toward a delivery limit, on any transport.
-    if has_delivery_limit(arguments):
-        return True
-    # Over a network, a round trip per message would be too slow, so `get` prefetches as in Kombu.
-    return scheme in LOCAL_SCHEMES and not queue.consumer_arguments
+    return is_test_broker(socket.server_properties)
 
 
 def empty_error(channel: Channel, queue: Queue) -> Empty:
@@ -59,27 +89,73 @@ def empty_error(channel: Channel, queue: Queue) -> Empty:
 
 
 class Puller:
-    """Takes single messages from a queue on behalf of a `Consumer` that is not started.
+    """Takes single messages from the queues of a `Consumer` that is not started.
 
     The consumer decodes each message, and one of its callbacks must add the message to its buffer.
+
+    Args:
+        consumer: The consumer.
+        protects_quorum: Ignore the channel's prefetch limit for a queue that is declared as quorum.
     """
 
-    def __init__(self, consumer: Consumer, queue: Queue, in_process: bool) -> None:
-        self._in_process = in_process
-        """Whether requests never wait for a reply, so that they need no deadline."""
+    def __init__(self, consumer: Consumer, protects_quorum: bool = False) -> None:
         self._consumer = consumer
-        self._queue = queue
-        self._ignores_prefetch = has_delivery_limit(queue.queue_arguments)
         self._channel = consumer.channel
-        self._auto_ack = False
+        self._in_process = self._channel._is_embedded
+        """Whether requests never wait for a reply, so that they need no deadline."""
+        self._protects_quorum = protects_quorum
+        self._ignores_prefetch = self._may_prefetch = self._auto_ack = False
         self._receive = consumer._receiver(False)
+        self._names: set[str | int] = set()
+        self._fetched: deque[Queue] = deque()
+        """The queues that are read with `basic.get`, in the order in which they are tried."""
+        self._kept: dict[str | int, SingleConsumers] = {}
+        """The consumers of the other queues, by queue name."""
+        self._is_consuming = False
+        """Whether one of those consumers has been started."""
+        self._has_timed_out = False
+        """Whether the last wait on a backend has ended without a message."""
+        self.source: Queue | None = None
+        """The queue of the message that is being passed to the consumer's callbacks."""
+
+    def _sort_queues(self) -> None:
+        """Decide how each of the consumer's queues is read."""
+        queues = self._consumer._queues
+        for name in self._kept.keys() - queues.keys():
+            self._stop(self._kept.pop(name).take_all())
+        self._names, self._fetched = set(queues), deque()
+        harmless, quorum = [], []
+        is_tested = _is_test_server(self._channel)
+        for name, queue in queues.items():
+            declared = _declaration(self._channel, queue)
+            is_quorum = declared is not None and has_delivery_limit(declared.arguments)
+            prefers_consumer = is_tested or bool(queue.consumer_arguments)
+            is_lasting = needs_lasting_consumer(declared) or (prefers_consumer and not is_quorum)
+            if is_lasting or name in self._kept:
+                self._kept.setdefault(name, SingleConsumers())
+            else:
+                self._fetched.append(queue)
+            harmless.append(is_lasting and is_prefetching_harmless(queue.name, declared))
+            quorum.append(is_quorum and not is_lasting)
+        self._may_prefetch = all(harmless) or PSEUDO_QUEUE in queues
+        self._ignores_prefetch = self._protects_quorum and all(quorum)
+
+    def applies(self) -> bool:
+        """Return whether to use `pull`, instead of starting the consumer and prefetching."""
+        consumer = self._consumer
+        if consumer._queues.keys() != self._names:
+            self._sort_queues()
+        if consumer._active or self._may_prefetch:
+            return False
+        prefetch = self._channel._lifecycle.prefetch
+        # As in AMQP, a new prefetch limit does not affect a consumer that is already running.
+        return not has_limit(prefetch) or self._ignores_prefetch or self._is_consuming
 
     def pull(self, no_ack: bool, timeout: float | None) -> ReceivedMessage | None:  # noqa: C901 -- the hot path
         """Return the next message, waiting up to `timeout` seconds for one.
 
         Returns:
-            The message, or `None` if the application has configured a lasting consumer: it has set
-            a prefetch limit, added a queue or started the consumer.
+            The message, or `None` unless the puller `applies`.
 
         Raises:
             queue.Empty: No message arrived in time.
@@ -87,31 +163,36 @@ class Puller:
         consumer, channel = self._consumer, self._channel
         if consumer._channel is not channel or no_ack or self._auto_ack:
             channel = self._update_receiver(no_ack)
-        lifecycle = channel._lifecycle
-        prefetch = lifecycle.prefetch
-        if prefetch and not self._ignores_prefetch and any(q.prefetch_count for q in prefetch):
+        lifecycle, buffer = channel._lifecycle, consumer._buffer
+        is_usual = not (lifecycle.prefetch or consumer._active or self._may_prefetch)
+        if not ((is_usual and consumer._queues.keys() == self._names) or self.applies()):
             return None
-        if consumer._active or len(consumer._queues) > 1:
-            return None
-        buffer = consumer._buffer
         end = deadline = None if timeout is None or self._in_process else monotonic() + timeout
         while not buffer:
+            fetched = None
+            # An idle loop skips `basic.get`, which SQS would bill in addition to its long poll.
+            is_idle = self._has_timed_out and (timeout is None or timeout >= LONG_WAIT)
+            self._has_timed_out = False
             try:
-                fetched = (
-                    channel._transport.get(self._queue.name, self._auto_ack)
-                    if deadline is None and lifecycle.state is OPEN
-                    else self._fetch_until(deadline)
-                )
-            except channel._client.recoverable_connection_errors:
+                for queue in () if is_idle else self._fetched:
+                    fetched = (
+                        channel._transport.get(queue.name, self._auto_ack)
+                        if deadline is None and lifecycle.state is OPEN
+                        else self._fetch_until(queue, deadline)
+                    )
+                    if fetched is not None:
+                        self.source = queue
+                        break
+            except TRANSPORT_ERRORS as error:
                 reraise_interrupt()
-                if not self._is_handled_by_draining():
+                if not self._is_handled_by_draining(error):
                     raise
-                fetched = None
             if fetched is None:
                 end = end or (None if timeout is None else monotonic() + timeout)
-                for delivery in self._wait(end):
-                    self._receive(delivery)
+                for delivery, queue, _ in self._wait(end, no_ack):
+                    self._pass_on(delivery, queue)
             else:
+                self._fetched.rotate(-1)  # so that no queue starves
                 self._receive(fetched[0])
         message = buffer.popleft()
         if no_ack and not self._auto_ack:
@@ -124,12 +205,16 @@ class Puller:
             hand_out(message)
         return message
 
-    def _fetch_until(self, end: float | None) -> Fetched | None:
+    def _pass_on(self, delivery: Delivery, queue: Queue) -> None:
+        self.source = queue
+        self._receive(delivery)
+
+    def _fetch_until(self, queue: Queue, end: float | None) -> Fetched | None:
         if end is None:
-            return self._channel._usable_transport.get(self._queue.name, self._auto_ack)
+            return self._channel._usable_transport.get(queue.name, self._auto_ack)
         token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path
         try:
-            return self._channel._usable_transport.get(self._queue.name, self._auto_ack)
+            return self._channel._usable_transport.get(queue.name, self._auto_ack)
         except ReplyTimeout:
             raise Empty from None
         finally:
@@ -141,86 +226,143 @@ class Puller:
 
     def _update_receiver(self, no_ack: bool) -> Channel:
         channel = self._consumer.channel
+        if channel is not self._channel:
+            self._stop_kept_consumers()
         # Normally `no_ack` is emulated by an ack after decoding, so that an undecodable message is
         # not lost. A transaction would delay that ack.
-        auto_ack = no_ack and channel._transactional
+        auto_ack = self._auto_ack if self._is_consuming else no_ack and channel._transactional
         if channel is not self._channel or auto_ack != self._auto_ack:
             self._channel, self._auto_ack = channel, auto_ack
             self._receive = self._consumer._receiver(auto_ack)
         return channel
 
-    def _is_handled_by_draining(self) -> bool:
-        """Return whether `drain_events` will reconnect, or raise the channel's error."""
+    def _is_handled_by_draining(self, error: BaseException) -> bool:
+        """Return whether `drain_events` will recover, or raise the channel's own error."""
         channel, raw = self._channel, self._channel._transport
         if channel._lifecycle.closed or not raw.closed:
             return False
+        if isinstance(error, ChannelException) and is_queue_unavailable(error):
+            return True  # a consumer waits for the queue's cluster node
+        if not isinstance(error, channel._client.recoverable_connection_errors):
+            return False
         return channel._client._engine.recovers or not raw.lost
 
-    def _wait(self, end: float | None) -> list[Delivery]:
-        """Wait for a message with a temporary consumer.
+    def _wait(self, end: float | None, no_ack: bool) -> list[Arrival]:
+        """Wait for a message, with a temporary consumer on each queue that has no lasting one.
 
         Returns:
-            The delivery, or none if the broker cancelled the consumer or the channel was lost.
-            Prefetch limits do not apply in auto-ack mode, where there may be several.
+            The deliveries of the temporary consumers. There are none if a lasting consumer has
+            filled the buffer, the broker cancelled a consumer, or the channel was lost.
 
         Raises:
             queue.Empty: No message arrived before the monotonic time `end`.
         """
-        channel, buffer = self._channel, self._consumer._buffer
-        if end is not None and end <= monotonic() and not channel._transport.closed:
-            raise empty_error(channel, self._queue)
-        arrived: list[tuple[Delivery, ClientChannel]] = []
-        tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
+        channel, buffer, start = self._channel, self._consumer._buffer, monotonic()
+        if end is not None and end <= start and not (channel._transport.closed or self._kept):
+            raise self._empty_error()
+        arrived: list[Arrival] = []
+        temporary: list[str] = []
         deadline, is_waiting = ReplyDeadline(time_until(end)), True
 
-        def on_delivery(delivery: Delivery) -> None:
+        def on_delivery(queue: Queue, _tag: str, delivery: Delivery) -> None:
             if is_waiting:
-                arrived.append((delivery, channel._transport))
+                arrived.append((delivery, queue, channel._transport))
             else:  # an auto-ack message from a broker that answered the cancel late
-                self._receive(delivery)
+                self._pass_on(delivery, queue)
 
         try:
             with deadline:
-                self._consume(tag, on_delivery)
-            while not (arrived or expired or buffer) and tag in channel._consumers:
-                try:
-                    channel._client.drain_events(time_until(end))
-                except TimeoutError:
-                    reraise_interrupt()
-                    expired = True
+                for queue in self._fetched:
+                    self._consume(queue, queue.consumer_arguments, on_delivery, temporary)
+                tags = temporary + self._start_kept_consumers(no_ack)
+            if self._kept and end is not None and monotonic() - start < REPLY_GRACE:
+                end += monotonic() - start  # a short timeout must still allow for a delivery
+            expired = not self._drain_until(end, tags, arrived)
             # A message that arrives during the cancel is returned too, instead of being requeued.
             with deadline:
-                channel._stop_consumer(tag, dispatch=True)
+                surplus = [tag for each in self._kept.values() for tag in each.take_surplus()]
+                for tag in temporary + surplus:
+                    channel._stop_consumer(tag, dispatch=True)
         except BaseException:
             with deadline:
-                self._abandon(tag, arrived)
+                self._abandon(temporary, arrived)
             raise
         is_waiting = False
-        deliveries = [each for each, source in arrived if self._auto_ack or not source.closed]
-        if expired and not (deliveries or buffer):
-            raise empty_error(channel, self._queue)
-        return deliveries
+        valid = [each for each in arrived if self._auto_ack or not each[2].closed]
+        if expired and not (valid or buffer):
+            # On a socket, `basic.get` must run, because it keeps the order after a late cancel.
+            self._has_timed_out = channel._client.capabilities._is_backend
+            raise self._empty_error()
+        return valid
 
-    def _consume(self, tag: str, callback: Callable[[Delivery], None]) -> None:
-        """Start a consumer with a prefetch limit of 1, and keep the channel's own limits."""
-        channel, queue = self._channel, self._queue
+    def _drain_until(self, end: float | None, tags: list[str], arrived: list[Arrival]) -> bool:
+        """Wait for a message or the end of a consumer. Returns `False` after a timeout."""
+        channel, buffer = self._channel, self._consumer._buffer
+        while not (arrived or buffer) and all(map(channel._lifecycle.consumers.__contains__, tags)):
+            try:
+                channel._client.drain_events(time_until(end))
+            except TimeoutError:
+                reraise_interrupt()
+                return False
+        return True
+
+    def _empty_error(self) -> Empty:
+        return empty_error(self._channel, self._consumer.queues[0])
+
+    def _start_kept_consumers(self, no_ack: bool) -> list[str]:
+        """Make sure that each lasting queue can deliver, and return the running consumers' tags."""
+        lifecycle, running = self._channel._lifecycle, []
+        for name, kept in self._kept.items():
+            kept.tags = [tag for tag in kept.tags if tag in lifecycle.consumers]
+            if not (kept.can_deliver(lifecycle) or (self._auto_ack and kept.tags)):
+                queue, self._is_consuming = self._consumer._queues[name], True
+                arguments = queue.consumer_arguments
+                if no_ack and has_delivery_limit(queue.queue_arguments):
+                    arguments = without_consumer_timeout(arguments)
+                self._consume(queue, arguments, partial(self._keep, kept), kept.tags)
+            running += kept.tags
+        return running
+
+    def _keep(self, kept: SingleConsumers, queue: Queue, tag: str, delivery: Delivery) -> None:
+        """Pass the delivery of a lasting consumer on, whenever it is dispatched."""
+        buffer = self._consumer._buffer
+        kept.record(tag, None)
+        self._pass_on(delivery, queue)
+        if buffer and buffer[-1]._delivery is delivery:
+            kept.record(tag, buffer[-1])
+
+    def _consume(
+        self,
+        queue: Queue,
+        arguments: Arguments,
+        callback: Callable[[Queue, str, Delivery], None],
+        tags: list[str],
+    ) -> None:
+        """Start a consumer with a prefetch limit of 1, and add its tag to `tags`.
+
+        The channel keeps its own limits.
+        """
+        channel = self._channel
         lifecycle, raw = channel._lifecycle, channel._usable_transport
+        tag = f"{self._consumer.tag_prefix or 'ctag'}{next(self._consumer._tags)}"
         consumer = lifecycle.new_consumer(
-            queue.name, callback, self._auto_ack, False, queue.consumer_arguments, ONE_AT_A_TIME
-        )
+            queue.name, partial(callback, queue, tag), self._auto_ack, False,
+            arguments, ONE_AT_A_TIME,
+        )  # fmt: skip
+        tags.append(tag)
         lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
         lifecycle.consumers.allow_quiet_end(tag)
         try:
             self._start(raw, consumer, tag)
-        except channel._client.recoverable_connection_errors:
-            reraise_interrupt()
-            if not self._is_handled_by_draining():
+        except BaseException as error:
+            if is_interrupt(error) or not self._is_handled_by_draining(error):
+                with suppress_errors(*TRANSPORT_ERRORS):
+                    self._stop([tags.pop()])
                 raise
 
     def _start(self, raw: ClientChannel, consumer: StartedConsumer, tag: str) -> None:
         prefetch, socket = self._channel._lifecycle.prefetch, raw.socket_channel
-        is_shared = self._channel._client.parameters.is_shared_directory
-        if socket is not None and is_shared and not (prefetch or consumer.arguments):
+        if socket is not None and not (prefetch or consumer.arguments):
             method = spec.BasicConsume(consumer.queue, tag, no_ack=consumer.no_ack)
             socket.consume_with_prefetch(method, consumer.callback, 1)
             return
@@ -231,23 +373,35 @@ class Puller:
             if not raw.closed:
                 run(change_prefetch(raw, ONE_AT_A_TIME, self._channel._lifecycle.prefetch))
 
-    def _abandon(self, tag: str, arrived: list[tuple[Delivery, ClientChannel]]) -> None:
+    def _abandon(self, tags: list[str], arrived: list[Arrival]) -> None:
         """End an interrupted wait. Its messages are requeued, or buffered in auto-ack mode."""
         unread: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
-        for delivery, _ in () if self._auto_ack else arrived:
+        for delivery, _, _ in () if self._auto_ack else arrived:
             unread.hold(delivery)
-        with suppress_errors(*TRANSPORT_ERRORS):
-            self._channel._stop_consumer(tag, unread)
-        for delivery, _ in arrived if self._auto_ack else ():
-            self._receive(delivery)
+        for tag in tags:
+            with suppress_errors(*TRANSPORT_ERRORS):
+                self._channel._stop_consumer(tag, unread)
+        for delivery, queue, _ in arrived if self._auto_ack else ():
+            self._pass_on(delivery, queue)
+
+    def _stop(self, tags: list[str]) -> None:
+        for tag in tags:
+            self._channel._stop_consumer(tag, self._consumer._buffer)
+
+    def _stop_kept_consumers(self) -> None:
+        for kept in self._kept.values():
+            self._stop(kept.take_all())
+        self._is_consuming = False
 
     @property
-    def holds_undecodable(self) -> bool:
-        """Whether a message failed to decode, and stays unacked until `close`."""
-        return bool(self._consumer._buffer._held)
+    def needs_closing(self) -> bool:
+        """Whether a consumer is running, or a message that was not returned is still unacked."""
+        buffer = self._consumer._buffer
+        return self._is_consuming or bool(buffer._held) or not all(m.acknowledged for m in buffer)
 
     def close(self) -> None:
-        """Requeue the messages that failed to decode."""
-        if self.holds_undecodable:
+        """Cancel the lasting consumers, and requeue unread and undecodable messages."""
+        self._stop_kept_consumers()
+        if self.needs_closing:
             requeued = run(self._consumer._buffer.requeue(self._channel._transport))
             self._channel._lifecycle.transaction.record_requeue(requeued)

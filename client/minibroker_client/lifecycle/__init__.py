@@ -14,5 +14,6 @@ of waiting, and otherwise only read the state. See docs/design/client.md.
     topology     the recorded declarations
     recovery     the replay of those declarations after a reconnect
     prefetching  auto-ack for pull-style APIs, which must not lose unread messages
+    pulling      the rules for readers that take one message at a time
     trace_hooks  the calls through which both clients report to `tracing`
 """

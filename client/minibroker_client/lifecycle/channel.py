@@ -292,10 +292,6 @@ class ChannelLifecycle:
             case _:
                 self._scope.topology.record(method, reply)
 
-    def clear_prefetch(self) -> None:
-        """Record that the application has set no prefetch limit, after a temporary one."""
-        self.prefetch = ()
-
     @property
     def batch_size(self) -> int:
         """The confirm window of the most recent open batch, or 0 if no batch is open."""

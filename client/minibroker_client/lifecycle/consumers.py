@@ -31,14 +31,10 @@ logger = logging.getLogger(__name__)
 Prefetch: TypeAlias = tuple[spec.BasicQos, ...]
 """The `basic.qos` calls in effect: the last per-consumer limit, then any later global limit."""
 CancelCallback: TypeAlias = Callable[[str], object]
-QUORUM_PREFETCH = 10
-"""The default prefetch limit for a queue that has a delivery limit.
-
-It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
-or drop it.
-"""
 MAX_REDECLARATIONS = 5
 """How often recovery declares an auto-delete queue or exchange again if it keeps vanishing."""
+FEW_ACKS = 10
+"""The number of acks in transit to a quorum queue for which a cancel does not wait."""
 
 
 def has_delivery_limit(arguments: Arguments) -> bool:
@@ -48,6 +44,16 @@ def has_delivery_limit(arguments: Arguments) -> bool:
     never saw the message, so prefetch on such a queue must be low.
     """
     return (arguments or {}).get("x-queue-type") == "quorum"
+
+
+def needs_lasting_consumer(queue: spec.QueueDeclare | None) -> bool:
+    """Return whether cancelling a consumer might delete its queue or lose its place.
+
+    That is assumed for a queue whose declaration is unknown.
+    """
+    if queue is None or queue.auto_delete or queue.arguments.get("x-queue-type") == "stream":
+        return True
+    return any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires"))
 
 
 @dataclass(slots=True, eq=False)
@@ -202,7 +208,7 @@ class Consumers:
         try:
             return await stop_consumer(channel, tag, callback, consumer.no_ack, buffer, forget)
         finally:
-            if socket is not None and dispatched > QUORUM_PREFETCH:
+            if socket is not None and dispatched > FEW_ACKS:
                 probe = await _await_acks(channel, socket, consumer.queue, lambda: False)
             if probe is not None:
                 with suppress_errors(*TRANSPORT_ERRORS):
@@ -276,16 +282,12 @@ class Consumers:
     def pause(self, tag: str) -> StartedConsumer | None:
         """Mark a consumer as paused and return it, or return `None` if it cannot be paused.
 
-        The caller must then `stop` it. A consumer cannot be paused if cancelling it might delete
-        its queue or lose its place. That is assumed for a queue that was declared elsewhere.
+        The caller must then `stop` it.
         """
         consumer = self.active.get(tag)
         if consumer is None or consumer.exclusive:
             return None
-        queue = self._scope.topology.queues.get(consumer.queue)
-        if queue is None or queue.auto_delete or queue.arguments.get("x-queue-type") == "stream":
-            return None
-        if any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires")):
+        if needs_lasting_consumer(self._scope.topology.queues.get(consumer.queue)):
             return None
         self.paused[tag] = self.active.pop(tag)
         return consumer

@@ -44,7 +44,7 @@ class Tracer(Protocol):
     def on_failure(self, error: BaseException) -> None:
         """Record that the current job has failed."""
 
-    def on_received(self, message: Any) -> None:
+    def on_received(self, message: Any, queue: str = "") -> None:
         """Record that the application has read a prefetched message."""
 
     def trace_receiver(self, receive: Receiver, channel: Any) -> Receiver:

@@ -158,6 +158,11 @@ class SocketChannel(Protocol):
         ...
 
     @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The properties that the broker sent during the handshake."""
+        ...
+
+    @property
     def is_blocked(self) -> bool:
         """Whether the broker is blocking the connection's publishers."""
         ...
@@ -187,8 +192,8 @@ class SocketChannel(Protocol):
     ) -> MaybeAwaitable[str]:
         """Start a consumer with a prefetch limit, on a channel that otherwise has none.
 
-        The requests that set and remove the limit are sent together with `basic.consume`. AMQP does
-        not require a broker to accept that, so use it only with MiniBroker.
+        The requests that set and remove the limit are sent together with `basic.consume`, so that
+        no other thread's request comes between them. RabbitMQ and MiniBroker answer them in order.
         """
         ...
 

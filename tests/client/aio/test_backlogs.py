@@ -16,6 +16,8 @@ from minibroker_client.aio.shells.sockets import ReadingSwitch
 from ...support.waiting import async_wait_until
 from .running import Run
 
+LARGE_PREFETCH = 10_000
+
 
 class Transport(asyncio.ReadTransport):
     """A transport that records its pause and resume calls."""
@@ -88,6 +90,7 @@ def small_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
 async def filled_queue(connection: Connection, count: int) -> Queue:
     """Declare the queue `q` and publish `count` one-byte messages to it."""
     channel = await connection.channel()
+    await channel.qos(LARGE_PREFETCH)
     queue = await channel.declare_queue("q")
     await asyncio.gather(*(channel.publish("", "q", b"x") for _ in range(count)))
     return queue
@@ -137,6 +140,7 @@ BODY = bytes(64 << 10)
 async def large_message_queue(connection: Connection, count: int) -> Queue:
     """Declare the queue `q` and publish `count` messages of 64 KiB to it."""
     channel = await connection.channel()
+    await channel.qos(LARGE_PREFETCH)
     queue = await channel.declare_queue("q")
     for _ in range(count // 50):
         await asyncio.gather(*(channel.publish("", "q", BODY) for _ in range(50)))
@@ -150,6 +154,7 @@ def test_a_full_consumer_is_paused_while_another_needs_messages(run: Run) -> Non
     async def test(connection: Connection) -> None:
         queue = await large_message_queue(connection, 300)
         channel = await connection.channel()
+        await channel.qos(LARGE_PREFETCH)
         other = await channel.declare_queue("other")
         async with queue.iterator() as messages, other.iterator() as neighbour:
             await wait_for_full_buffer(messages)
@@ -175,6 +180,7 @@ def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await large_message_queue(connection, 100)
         other = await connection.channel()
+        await other.qos(LARGE_PREFETCH)
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
                 await wait_for_full_buffer(messages)
@@ -196,6 +202,7 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
         )
         queue = await filled_queue(connection, 50)
         other = await connection.channel()
+        await other.qos(LARGE_PREFETCH)
         async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
             await async_wait_until(lambda: queue.channel._lifecycle.consumers.paused)
             await connection.undoing.finished()
@@ -214,6 +221,7 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
     async def test(connection: Connection) -> None:
         queue = await large_message_queue(connection, 100)
         other = await connection.channel()
+        await other.qos(LARGE_PREFETCH)
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
                 await wait_for_full_buffer(messages)
@@ -236,6 +244,7 @@ def test_an_overflowing_backlog_stops_the_whole_connection(
 
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
+        await channel.qos(LARGE_PREFETCH)
         ending = await channel.declare_queue("ending", auto_delete=True)
         for _ in range(80):
             await channel.publish("", "ending", b"x")

@@ -98,6 +98,7 @@ def test_a_callback_that_starts_no_task_does_not_stall_waiting_messages(run: Run
             seen.append(message.body)
             return proceed.wait() if message.body == b"slow" else None
 
+        await channel.qos(4)
         tag = await queue.consume(handle, limit=1)
         await async_wait_until(lambda: len(channel._backlogs[tag]) == 3)
         proceed.set()

@@ -9,7 +9,6 @@ import pytest
 from minibroker_client import aio
 from minibroker_client.aio import Connection
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
-from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from .running import Run, run_async
 
@@ -204,12 +203,11 @@ def test_closing_a_channel_ends_its_iterators(run: Run) -> None:
 
 
 @pytest.mark.parametrize("turns", range(4))
-def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, turns) -> None:
+def test_concurrently_started_iterators_each_limit_prefetch(real_broker, turns) -> None:
     async def test() -> None:
         async with aio.connect(server.url) as connection:
             channel = await connection.channel()
-            quorum = {"x-queue-type": "quorum"}
-            queue = await channel.declare_queue("q", durable=True, arguments=quorum)
+            queue = await channel.declare_queue("q", auto_delete=True)  # consumers start at once
             first = asyncio.ensure_future(queue.iterator().__aenter__())
             if turns % 2:
                 await channel.declare_queue("other")
@@ -217,9 +215,9 @@ def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, 
                 await asyncio.sleep(0)
             async with queue.iterator():
                 await first
-                for _ in range(3 * QUORUM_PREFETCH):
+                for _ in range(5):
                     await channel.publish("", "q", b"")
-                assert await queue.purge() == QUORUM_PREFETCH
+                assert await queue.purge() == 3
 
     with real_broker.listen() as server:
         run_async(test)

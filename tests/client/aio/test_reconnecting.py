@@ -17,7 +17,6 @@ from minibroker_client.exceptions import (
     MessageNacked,
     NotFound,
 )
-from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from ...support.proxy import Proxy
 from ...support.waiting import async_wait_until
@@ -91,8 +90,7 @@ def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
     async def test() -> None:
         async with recovering(proxy, scheme) as connection:
             channel = await connection.channel()
-            quorum = {"x-queue-type": "quorum"}
-            counting = await channel.declare_queue("counting", durable=True, arguments=quorum)
+            counting = await channel.declare_queue("counting", auto_delete=True)
             before, after = await channel.declare_queue("a"), await channel.declare_queue("b")
             async with counting.iterator():
                 await before.consume(lambda _: None)
@@ -100,7 +98,7 @@ def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
                     proxy.cut()
                     await after.consume(lambda _: None)
                     for queue in (before, after):
-                        for _ in range(QUORUM_PREFETCH + 1):
+                        for _ in range(2):
                             await channel.publish("", queue.name, b"x")
                         assert await queue.purge() == 0
 
@@ -122,7 +120,7 @@ def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -
                 for call in (
                     connection.channel(), channel.declare_queue("other"), queue.get(),
                     channel.qos(5), channel.consume("other", print), channel.publish("", "q", b"y"),
-                    queue.iterator().__aenter__(), connection.producer(),
+                    anext(queue.iterator()), connection.producer(),
                 )
             ]  # fmt: skip
             assert (await asyncio.wait(calls, timeout=0.1))[0] == set()

@@ -543,7 +543,11 @@ class ClientMachine(Harness):
                 recorded |= {tag: each.queue for tag, each in active.items()}
                 expected |= channel.consumers
                 running = [each for each in channel.iterators if not (each._ended or each._error)]
-                expected |= {each._tag: each._queue.name for each in running}
+                for each in running:
+                    tags = [each._tag] if each._puller is None else each._puller.consumers.tags
+                    assert tags or not each._puller.keeps_consumer
+                    paused = channel.real._lifecycle.consumers.paused
+                    expected |= {tag: each._queue.name for tag in tags if tag not in paused}
         assert at_broker == recorded == expected
 
     def check_unacked(self):

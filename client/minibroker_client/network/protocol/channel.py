@@ -108,6 +108,11 @@ class ProtocolChannel:
         return self.connection.directory_id
 
     @property
+    def server_properties(self) -> Mapping[str, Any]:
+        """The properties that the broker sent during the handshake."""
+        return self.connection.server_properties
+
+    @property
     def is_blocked(self) -> bool:
         """Whether the broker is blocking the connection's publishers."""
         return self.connection.blocked is not None

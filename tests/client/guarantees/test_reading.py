@@ -1,0 +1,320 @@
+"""Reading does not hoard or destroy: by default, a reader takes one message at a time.
+
+The blocking reader is a `SimpleQueue` or `itermessages`, and the asyncio reader is an iterator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from minibroker import Broker
+from minibroker.testing import TestBroker
+from minibroker_client import Connection, Queue
+from minibroker_client.aio import pulling
+from minibroker_client.common import drain_consumer
+
+from ..contract.clients import CLIENTS
+from ..contract.endpoints import QUICK_TRANSPORTS, TRANSPORTS, ProxiedEndpoint, open_endpoint
+
+BODIES = [b"%d" % number for number in range(6)]
+QUORUM = {"x-queue-type": "quorum"}
+SINGLE_ACTIVE = {"x-single-active-consumer": True}
+BROKERS = pytest.mark.parametrize(
+    "endpoint", ["memory", "amqp", pytest.param("rabbitmq", marks=pytest.mark.integration)],
+    indirect=True,
+)  # fmt: skip
+ONLY_ASYNCIO = pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+
+
+def pytest_generate_tests(metafunc):
+    chosen = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
+    if "endpoint" in metafunc.fixturenames and "endpoint" not in chosen:
+        rows = [
+            pytest.param(name, marks=() if name in QUICK_TRANSPORTS else pytest.mark.integration)
+            for name in TRANSPORTS
+        ]
+        metafunc.parametrize("endpoint", rows, indirect=True)
+
+
+@pytest.fixture
+def endpoint(request):
+    with open_endpoint(request.param) as endpoint:
+        yield endpoint
+
+
+@pytest.fixture(params=CLIENTS)
+def client(request, endpoint):
+    client = CLIENTS[request.param]()
+    yield client
+    client.close()
+
+
+def open_queue(client, endpoint, **options):
+    """Declare the queue `q` on a new connection, and return its channel."""
+    channel = client.connect(endpoint).channel()
+    channel.declare_queue("q", **{"durable": True, **options})
+    return channel
+
+
+def read_and_ack(channel, reader):
+    message = reader.read()
+    channel.client.call(message.ack)
+    return message.body
+
+
+def read_with_a_reader(channel, count, no_ack=False):
+    with channel.reader("q", no_ack) as reader:
+        return [read_and_ack(channel, reader) for _ in range(count)]
+
+
+def read_in_a_loop(channel, count):
+    bodies = []
+
+    def handle(message):
+        message.ack()
+        bodies.append(message.body)
+        return len(bodies) == count
+
+    channel.iterate("q", handle)
+    return bodies
+
+
+WAYS = {
+    "reader": read_with_a_reader,
+    "no_ack": partial(read_with_a_reader, no_ack=True),
+    "loop": read_in_a_loop,
+}
+
+
+def take_undelivered(endpoint, count):
+    """Remove `count` messages, none of which may have been delivered before."""
+    bodies = []
+    with endpoint.observer.connection.SimpleQueue(Queue("q", no_declare=True)) as queue:
+        queue.consumer.qos(prefetch_count=count)
+        for _ in range(count):
+            message = queue.get(timeout=30)
+            assert not message.delivery_info["redelivered"]
+            message.ack()
+            bodies.append(message.body)
+    return bodies
+
+
+@pytest.mark.parametrize("no_ack", [False, True])
+def test_a_busy_reader_leaves_the_backlog_to_others(client, endpoint, no_ack):
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q", no_ack) as reader:
+        first = read_and_ack(channel, reader)
+        channel.declare_queue("q", passive=True)  # the ack has arrived
+        assert sorted([first, *take_undelivered(endpoint, 5)]) == BODIES
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_script_does_not_deliver_the_messages_that_it_leaves(client, endpoint, way):
+    open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    bodies = []
+    for _ in range(2):
+        channel = open_queue(client, endpoint)
+        bodies += WAYS[way](channel, 1)
+        client.connections[-1].close()
+    assert sorted(bodies + take_undelivered(endpoint, 4)) == BODIES
+
+
+def test_a_reader_can_hold_several_unacked_messages(client, endpoint):
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        held = [reader.read().body for _ in range(4)]
+        assert sorted(held + take_undelivered(endpoint, 2)) == BODIES
+
+
+def test_a_prefetch_limit_enables_prefetching(client, endpoint):
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    channel.qos(3)
+    with channel.reader("q") as reader:
+        reader.read()
+        client.connections[-1].run_until(lambda: len(reader.buffer) == 2)
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("arguments", [{}, SINGLE_ACTIVE], ids=["plain", "single active"])
+@pytest.mark.parametrize("kind", CLIENTS)
+def test_a_fast_script_survives_a_delivery_limit_that_it_cannot_see(kind, arguments, way):
+    bodies, received = [b"%d" % number for number in range(9)], []
+    with ExitStack() as stack:
+        broker = stack.enter_context(Broker())
+        broker.describe_vhost("/", default_queue_type="quorum")
+        broker.set_policy("limit", ".*", {"delivery-limit": 1})
+        endpoint = ProxiedEndpoint(stack, stack.enter_context(broker.listen()).url)
+        client = CLIENTS[kind]()
+        stack.callback(client.close)
+        open_queue(client, endpoint, arguments=arguments)
+        endpoint.fill("q", bodies)
+        for _ in range(3):
+            received += WAYS[way](open_queue(client, endpoint, arguments=arguments), 3)
+            client.connections[-1].close()
+    assert sorted(received) == bodies
+
+
+@BROKERS
+def test_a_fast_script_survives_a_declared_delivery_limit_of_zero(client, endpoint):
+    channel = open_queue(client, endpoint, arguments={**QUORUM, "x-delivery-limit": 0})
+    endpoint.fill("q", BODIES)
+    assert read_in_a_loop(channel, 3) + read_in_a_loop(channel, 3) == BODIES
+
+
+@BROKERS
+@pytest.mark.parametrize(
+    "options", [{"auto_delete": True}, {"arguments": {"x-expires": 60_000}}, None],
+    ids=["auto-delete", "x-expires", "declared elsewhere"],
+)  # fmt: skip
+def test_a_queue_that_needs_a_consumer_keeps_one(client, endpoint, options):
+    if options is None and endpoint.url.startswith("memory:"):
+        pytest.skip("a `Queue` is taken as the description of an embedded broker's queue")
+    channel = open_queue(
+        client, endpoint, **({"auto_delete": True} if options is None else options)
+    )
+    if options is None:
+        channel = client.connect(endpoint).channel()
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        assert [reader.read().body for _ in range(3)] == BODIES[:3]
+        channel.declare_queue("q", passive=True)  # the cancels have arrived
+        assert endpoint.consumer_count("q") == 1
+        assert take_undelivered(endpoint, 3) == BODIES[3:]
+
+
+@BROKERS
+def test_a_single_active_consumer_keeps_its_place(client, endpoint):
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        first = reader.read()
+        endpoint.observer.consume("q", lambda _: None)
+        second = client.start(reader.read.args[0])
+        client.run_until(lambda: endpoint.consumer_count("q") == 3)
+        client.call(first.ack)
+        assert client.result(second).body == BODIES[1]
+
+
+@BROKERS
+def test_an_exclusive_queue_is_prefetched(client, endpoint):
+    channel = open_queue(client, endpoint, durable=False, exclusive=True, auto_delete=True)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        reader.read()
+        client.connections[-1].run_until(lambda: len(reader.buffer) == 5)
+
+
+@BROKERS
+@ONLY_ASYNCIO
+def test_an_iterator_requeues_a_message_that_is_not_asked_for(client, endpoint, monkeypatch):
+    monkeypatch.setattr(pulling, "FAST_LOOP", 60)
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        read_and_ack(channel, reader)
+        message = reader.read()
+        monkeypatch.setattr(pulling, "MAX_UNREAD", 0)
+        client.call(message.ack)
+        client.run_until(lambda: not endpoint.consumer_count("q"))
+        client.run_until(lambda: endpoint.message_count("q") == 4)
+        monkeypatch.undo()
+        assert [read_and_ack(channel, reader) for _ in range(4)] == BODIES[2:]
+
+
+@BROKERS
+@ONLY_ASYNCIO
+def test_an_iterator_ends_if_its_queue_is_deleted_between_two_messages(client, endpoint):
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        read_and_ack(channel, reader)
+        channel.declare_queue("q", passive=True)
+        endpoint.observer.delete_queue("q")
+        with pytest.raises(StopAsyncIteration):
+            reader.read()
+    assert not channel.closed
+
+
+def test_a_loop_over_several_queues_takes_one_message_and_alternates(endpoint):
+    queues = [Queue("q"), Queue("other", no_ack=True)]
+    with Connection(endpoint.url, transport_options=endpoint.options) as connection:
+        consumer = connection.Consumer(queues)
+        endpoint.fill("q", BODIES)
+        endpoint.fill("other", [b"other"] * 3)
+        messages = [message for _, message in drain_consumer(consumer, limit=4, timeout=30)]
+        assert [each.body == b"other" for each in messages] == [False, True, False, True]
+        assert [each.acknowledged for each in messages] == [False, True, False, True]
+        assert len(take_undelivered(endpoint, 4)) == 4
+
+
+@ONLY_ASYNCIO
+def test_a_consumer_takes_no_more_messages_than_it_has_tasks(client, endpoint):
+    channel, started = open_queue(client, endpoint), []
+    endpoint.fill("q", BODIES)
+
+    async def work_forever(message):
+        started.append(message.body)
+        await asyncio.Event().wait()
+
+    client.call(channel.real.consume, "q", work_forever, limit=2)
+    client.run_until(lambda: len(started) == 2)
+    assert sorted(started + take_undelivered(endpoint, 4)) == BODIES
+
+
+@BROKERS
+@ONLY_ASYNCIO
+@pytest.mark.parametrize("is_async", [False, True])
+def test_unacked_messages_do_not_stall_a_consumer_with_a_task_limit(client, endpoint, is_async):
+    channel, received = open_queue(client, endpoint), []
+    endpoint.fill("q", BODIES)
+
+    async def keep(message):
+        received.append(message)
+
+    client.call(channel.real.consume, "q", keep if is_async else received.append, limit=2)
+    client.run_until(lambda: len(received) == len(BODIES))
+    assert [each.body for each in received] == BODIES
+
+
+@pytest.mark.parametrize("kind", CLIENTS)
+def test_a_reader_keeps_its_consumer_on_a_test_broker_so_that_settle_waits(kind):
+    with ExitStack() as stack:
+        endpoint = ProxiedEndpoint(stack, stack.enter_context(TestBroker()).url)
+        client = CLIENTS[kind]()
+        stack.callback(client.close)
+        channel = open_queue(client, endpoint)
+        endpoint.fill("q", BODIES)
+        with channel.reader("q") as reader:
+            reader.read()
+            channel.declare_queue("q", passive=True)
+            assert (endpoint.consumer_count("q"), endpoint.message_count("q")) == (1, 5)
+
+
+def test_a_wait_takes_one_of_the_messages_that_arrive(client, endpoint):
+    channel = open_queue(client, endpoint)
+    with channel.reader("q") as reader:
+        waiting = client.start(reader.read.args[0])
+        lifecycle = channel.lifecycle
+        client.run_until(lambda: lifecycle.consumers.active)
+        endpoint.fill("q", BODIES)
+        message = client.result(waiting)
+        client.call(message.ack)
+        channel.declare_queue("q", passive=True)  # the ack has arrived
+        assert sorted([message.body, *take_undelivered(endpoint, 5)]) == BODIES
+
+
+def test_a_get_that_has_timed_out_takes_no_later_message(endpoint):
+    with Connection(endpoint.url, transport_options=endpoint.options) as connection:
+        queue = connection.SimpleQueue("q")
+        with pytest.raises(queue.Empty):
+            queue.get(timeout=0.02)
+        endpoint.fill("q", BODIES)
+        assert sorted(take_undelivered(endpoint, 6)) == BODIES
