@@ -154,13 +154,13 @@ class Channel:
         self._client.undoing.undo(_close(channel))
 
     async def _reopen(self) -> None:
-        connection = self._client
+        connection, shell = self._client, self._client._shell
         if self._reopening is None or self._reopening.done():
-            self._reopening = connection.undoing.start(self._lifecycle.reopen(connection._shell))
+            self._reopening = connection.undoing.start(self._lifecycle.reopen(shell))
         try:
             await connection.undoing.end_of(self._reopening)
         except CONNECTION_ERRORS:
-            if not connection._shell.closed:
+            if not shell.closed:  # the connection may have been restored already
                 raise
 
     def _count_lost_publishes(self) -> int:
@@ -793,11 +793,16 @@ class Channel:
         if tag in self._lifecycle.consumers.paused:
             self._client.undoing.undo(self._lifecycle.resume_consumer(tag))
 
-    def _restart(self, tag: str) -> asyncio.Task[None]:
-        """Restart a consumer, so that its unacked messages no longer count toward its limit."""
+    def _restart(self, tag: str, unacked: int) -> asyncio.Task[None]:
+        """Restart a consumer with a prefetch limit that allows for `unacked` more messages."""
 
         async def restart() -> None:
+            if self._transport.closed:  # recovery restarts it, but only if it is not paused
+                return
             if (consumer := self._lifecycle.consumers.pause(tag)) is not None:
+                # A quorum queue still counts the earlier deliveries of a consumer with this tag.
+                limit = min(consumer.limit + unacked, MAX_PREFETCH)
+                consumer.prefetch = (spec.BasicQos(0, limit, False),)
                 await consumer.stop(self._transport, tag, dispatch=True)
                 await self._lifecycle.resume_consumer(tag)
 

@@ -72,10 +72,10 @@ class ConsumerCallback:
         self._limit = limit
         self._backlog = backlog
         self._tasks: dict[asyncio.Future[Any], IncomingMessage] = {}
-        self._restart: Callable[[], asyncio.Task[None]] | None = None
+        self._restart: Callable[[int], asyncio.Task[None]] | None = None
         self._restarting: asyncio.Task[None] | None = None
-        self._has_left_unacked = False
-        """Whether a callback has ended without settling its message since the last restart."""
+        self._left_unacked = 0
+        """The number of messages that callbacks have not settled, since the last restart."""
 
     @interruptible
     def __call__(self, message: Any) -> None:
@@ -97,20 +97,20 @@ class ConsumerCallback:
         elif self._limit is not None:
             self._after(message)
 
-    def prevent_stalls(self, restart: Callable[[], asyncio.Task[None]]) -> None:
-        """Restart the consumer whenever unacked messages use up part of its prefetch limit."""
+    def prevent_stalls(self, restart: Callable[[int], asyncio.Task[None]]) -> None:
+        """Call `restart` to raise the prefetch limit by the number of messages left unacked."""
         self._restart = restart
         self._restart_if_needed()
 
     def _after(self, message: IncomingMessage) -> None:
         if self._limit is not None:
-            self._has_left_unacked |= not message.acknowledged or message.channel._transactional
+            self._left_unacked += not message.acknowledged or message.channel._transactional
             self._restart_if_needed()
 
     def _restart_if_needed(self, _finished: object = None) -> None:
         is_restarting = self._restarting is not None and not self._restarting.done()
-        if self._restart and self._has_left_unacked and not (self._backlog or is_restarting):
-            self._has_left_unacked, self._restarting = False, self._restart()
+        if self._restart and self._left_unacked and not (self._backlog or is_restarting):
+            self._restarting, self._left_unacked = self._restart(self._left_unacked), 0
             self._restarting.add_done_callback(self._restart_if_needed)
 
     def _done(self, task: asyncio.Future[Any]) -> None:

@@ -123,7 +123,7 @@ class Puller:
         queues = self._consumer._queues
         for name in self._kept.keys() - queues.keys():
             self._stop(self._kept.pop(name).take_all())
-        self._names, self._fetched = set(queues), deque()
+        self._names, self._fetched = set(), deque()
         harmless, quorum = [], []
         is_tested = _is_test_server(self._channel)
         for name, queue in queues.items():
@@ -139,6 +139,7 @@ class Puller:
             quorum.append(is_quorum and not is_lasting)
         self._may_prefetch = all(harmless) or PSEUDO_QUEUE in queues
         self._ignores_prefetch = self._protects_quorum and all(quorum)
+        self._names = set(queues)  # last, so that an interrupted call is repeated
 
     def applies(self) -> bool:
         """Return whether to use `pull`, instead of starting the consumer and prefetching."""

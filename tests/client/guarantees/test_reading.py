@@ -273,7 +273,7 @@ def test_a_consumer_takes_no_more_messages_than_it_has_tasks(client, endpoint):
 @ONLY_ASYNCIO
 @pytest.mark.parametrize("is_async", [False, True])
 def test_unacked_messages_do_not_stall_a_consumer_with_a_task_limit(client, endpoint, is_async):
-    channel, received = open_queue(client, endpoint), []
+    channel, received = open_queue(client, endpoint, arguments=QUORUM), []
     endpoint.fill("q", BODIES)
 
     async def keep(message):
@@ -318,3 +318,24 @@ def test_a_get_that_has_timed_out_takes_no_later_message(endpoint):
             queue.get(timeout=0.02)
         endpoint.fill("q", BODIES)
         assert sorted(take_undelivered(endpoint, 6)) == BODIES
+
+
+@BROKERS
+@ONLY_ASYNCIO
+def test_a_task_that_ends_unacked_during_an_outage_does_not_stall_its_consumer(client, endpoint):
+    connection, received, outage = client.connect(endpoint, recover=True), [], asyncio.Event()
+    channel = connection.channel()
+    channel.declare_queue("q", durable=True)
+    endpoint.fill("q", BODIES[:1])
+
+    async def handle(message):
+        received.append(message)
+        await outage.wait()
+
+    client.call(channel.real.consume, "q", handle, limit=1)
+    client.run_until(lambda: received)
+    with connection.outage():
+        outage.set()
+        for _ in range(5):  # the task ends
+            client.call(asyncio.sleep, 0)
+    client.run_until(lambda: len(received) == 2)
