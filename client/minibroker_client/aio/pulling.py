@@ -106,6 +106,8 @@ class AsyncPuller:
         if self._backlog:
             self._stop_unneeded_consumers()
             self._start_timer()
+        elif failure is None and self.consumers.can_deliver(self._channel._lifecycle):
+            return  # a reader that was woken now could take a message before the pause
         self._notify(failure)
 
     async def _is_queue_available(self) -> bool:
