@@ -145,8 +145,10 @@ def test_a_rejected_declaration_is_raised_or_retried(client, endpoint, recoverin
     endpoint.fill("other", [b"unaffected"])
     recovering.run_until(lambda: got)
     if client.policy.waits_for_missing_queues:
-        observer.declare_exchange("foreign", "fanout")
-        observer.delete_queue("q")
+        if cause is NotFound:
+            observer.declare_exchange("foreign", "fanout")
+        else:
+            observer.delete_queue("q")
 
         def is_bound():
             observer.publish("foreign", "", b"")
