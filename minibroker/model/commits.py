@@ -152,7 +152,7 @@ class Commit(AtomicJob):
         if not self._send_event:
             return
         journal = self.channel.journal
-        if journal is None or not journal.has_work:
+        if journal is None or not (journal.has_work or self.channel.connection._returns_rejected):
             self._on_written(0, ok=True)
         elif journal.committer.failed:
             self._on_written(0, ok=False)

@@ -101,6 +101,10 @@ class Connection:
         """Whether the client reports the role of each publish; see `common.publish_roles`."""
         self._probes_queues = False
         """Whether the client handles a rejected queue declaration as an ordinary answer."""
+        self._returns_rejected = False
+        """Whether the client does without confirms: a rejected message is returned to it, and an
+        empty transaction waits for its earlier messages to be on disk.
+        """
         self._is_bridge_source = False
         """Whether a bridge consumes here. `drop_oldest` may then drop the unacked deliveries."""
         self.delivery_queue: deque[Entry | Event] = deque()

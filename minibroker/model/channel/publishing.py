@@ -125,9 +125,11 @@ def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path; the fields of basi
         if self._confirm_mode:
             return self._publish_confirmed(message, queues, mandatory)
         if len(queues) == 1:
-            queues[0].push(message)
+            accepted = queues[0].push(message)
         else:
-            self._enqueue_or_return(message, queues, mandatory)
+            accepted = self._enqueue_or_return(message, queues, mandatory)
+        if not accepted:
+            _report_rejection(self, message)
         return 0
     finally:
         try:  # noqa: SIM105 -- `suppress` is too slow here
@@ -247,8 +249,18 @@ def _enqueue(
 ) -> int:
     if self._confirm_mode:
         return self._publish_confirmed(message, queues, mandatory)
-    self._enqueue_or_return(message, queues, mandatory)
+    if not self._enqueue_or_return(message, queues, mandatory):
+        _report_rejection(self, message)
     return 0
+
+
+def _report_rejection(channel: Channel, message: Message) -> None:
+    """Report a queue's rejection outside confirm mode, to a client that has asked for that."""
+    if channel._on_refused is not None:
+        channel._on_refused(message, None)
+    elif channel.connection._returns_rejected:
+        code, name = PreconditionFailed.reply_code, PreconditionFailed.reply_name
+        channel.connection._send(Returned(channel, message, code, name))
 
 
 def _enqueue_or_return(
@@ -267,6 +279,8 @@ def _enqueue_or_return(
             returned = Returned(self, message, NoRoute.reply_code, NoRoute.reply_name)
             if self.vhost.observer is not None:
                 self.vhost.observer.on_return(message)
+            if self._on_refused is not None:
+                self._on_refused(message, returned)
             self.connection._send(returned)
         else:
             self._dropped += 1
@@ -288,6 +302,14 @@ def _route(self: Channel, message: Message) -> tuple[BaseQueue, ...]:
     exchange = self.exchanges[message.exchange]
     exchange.published += 1
     return self.vhost.router.route(exchange, message)
+
+
+def _confirm_when_written(self: Channel, tag: int) -> None:
+    """Send a confirm once all earlier messages are on disk, even outside confirm mode."""
+    self._ensure_open()
+    assert self.journal is not None
+    self.journal.confirms[self] = tag
+    self.journal.committer.notify_work()
 
 
 def _on_written(self: Channel, tag: int, ok: bool) -> None:

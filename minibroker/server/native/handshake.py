@@ -31,6 +31,7 @@ FIELDS: dict[str, tuple[type, Any]] = {
     "heartbeat": (int, 0),
     "credit": (int, 0),
     "cluster_id": (bool, False),
+    "returns_rejected": (bool, False),
     "properties": (dict, None),
 }
 """The type and default of each LOGIN field."""
@@ -84,7 +85,11 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     connection.heartbeats.start(connection.now(), fields["heartbeat"])
     connection.attach(fields["vhost"])
     connection.state = State.OPEN
-    connection.write(frame([OPEN, 0, {"frame_max": frame_max, "heartbeat": fields["heartbeat"]}]))
+    agreed = {"frame_max": frame_max, "heartbeat": fields["heartbeat"]}
+    if fields["returns_rejected"]:
+        assert connection.model is not None
+        agreed["returns_rejected"] = connection.model._returns_rejected = True
+    connection.write(frame([OPEN, 0, agreed]))
 
 
 def _fields(payload: list[Any]) -> dict[str, Any]:
