@@ -27,9 +27,11 @@ from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
+from .blocking.closing import close_without_masking
+from .blocking.publisher import Publisher
 from .blocking.queue_waiter import QueueWaiter
+from .blocking.transactions import Transactions
 from .exceptions import (
-    MessageNacked,
     MessageReturned,
     NotImplementedByBroker,
     RecoverableConnectionError,
@@ -41,11 +43,16 @@ from .lifecycle.unavailable import as_unavailable
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .settings.queue_arguments import to_rabbitmq_queue_arguments
 from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
-from .transport.base import Arguments, ClientChannel, Declared, Delivery, Listener, Returned
+from .transport.base import (
+    Arguments,
+    ClientChannel,
+    Declared,
+    Delivery,
+    Listener,
+    Returned,
+)
 from .transport.deadlines import ReplyDeadline
-from .transport.method_fields import body_bytes
 from .transport.property_records import to_field_table
-from .transport.publishes import nack_error, with_reason
 from .transport.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
@@ -91,10 +98,11 @@ class Channel:
         "_in_callback",
         "_lifecycle",
         "_pool",
+        "_publisher",
         "_queue_waiter",
         "_send",
+        "_transactions",
         "_transport",
-        "_window",
         "ack",
         "events",
         "nack",
@@ -124,9 +132,9 @@ class Channel:
         """Whether a consumer's callbacks are processing a message."""
         self._buffers: WeakValueDictionary[int, DeliveryBuffer[Any]] = WeakValueDictionary()
         """The prefetched messages of each `SimpleQueue`, which `recover` makes stale."""
-        self._window = 0
         self._connection_lifecycle = connection._engine.lifecycle
         self._lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
+        self._publisher, self._transactions = Publisher(self), Transactions(self)
         self._queue_waiter = QueueWaiter(
             connection._engine, self._connection_lifecycle, self._lifecycle
         )
@@ -189,7 +197,9 @@ class Channel:
         def on_error() -> None:
             lifecycle.fail(opened)
 
-        listener = Listener(self._on_returned, self._queue_waiter.on_cancelled, ended=on_error)
+        listener = Listener(
+            self._publisher.on_returned, self._queue_waiter.on_cancelled, ended=on_error
+        )
         opened = cast("ChannelIO", source.channel(listener))
         return opened
 
@@ -224,15 +234,6 @@ class Channel:
         self._reopen_within(timeout)
         return self._send(exchange, routing_key, body, record, mandatory, timeout)
 
-    def _count_lost_publishes(self) -> int:
-        old, lifecycle = self._transport, self._lifecycle
-        if not lifecycle.confirming or self._client.buffer is not None:
-            return 0
-        if not (self._window or lifecycle.state is _FAILED):
-            return 0  # each publisher was waiting, and has received the connection error
-        # Unreported nacks count too. This call does not wait, because its condition already holds.
-        return old.unconfirmed + len(old.wait_for_confirms(old.unconfirmed))
-
     def _on_state_change(self) -> None:
         """Bind the per-message methods for the current state. No other code assigns them."""
         lifecycle, state = self._lifecycle, None
@@ -240,14 +241,15 @@ class Channel:
             state = lifecycle.state
             raw = self._transport = cast("ClientChannel", lifecycle.transport)
             self._directory_id = raw.directory_id
-            self._window = lifecycle.batch_size or self._client._engine.settings.confirm_window
+            self._publisher.on_state_change()
             self._send = self._choose_send(state)
+            to = self._transactions.split_of(raw) or raw
             if state is _FAILED:
                 self.ack = partial(self._reopen_and_call, "ack")
                 self.nack = partial(self._reopen_and_call, "nack")
                 self.reject = partial(self._reopen_and_call, "reject")
             else:
-                self.ack, self.nack, self.reject = raw.ack, raw.nack, raw.reject
+                self.ack, self.nack, self.reject = to.ack, to.nack, to.reject
         if lifecycle.consumers.missing and state is ChannelState.OPEN:
             self._queue_waiter.start()
 
@@ -259,11 +261,7 @@ class Channel:
             return partial(buffer.send, self, self._connection_lifecycle)
         if state is _FAILED:
             return self._reopen_and_send
-        if self._transactional:
-            return self._send_in_transaction
-        if not self._confirming:
-            return self._transport.publish
-        return self._send_windowed if self._window else self._send_confirmed
+        return self._transactions.send if self._transactional else self._publisher.choose_send()
 
     def _reopen_and_call(self, name: str, *args: Any, **named: Any) -> Any:
         self._reopen()
@@ -305,7 +303,10 @@ class Channel:
     @uninterruptible_if_embedded
     def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
-        reply = self._usable_transport.call(method)
+        raw = self._usable_transport
+        if isinstance(method, spec.QueueDeclare | spec.ExchangeDeclare) and method.passive:
+            self._publisher.wait_before_probe()
+        reply = raw.call(method)
         self._lifecycle.record(method, reply)
         if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
             self._client.declared_entities.clear()
@@ -495,30 +496,13 @@ class Channel:
         """
         self._call(spec.ConfirmSelect())
 
-    def _begin_batch(self, size: int) -> None:
-        """Allow `size` unconfirmed publishes, until `_lifecycle.end_batch` is called."""
-        if not self._window and self._client.buffer is None:
-            _ = self._usable_transport  # reopening counts the lost publishes
-            self._lifecycle.publishes.forget_lost()
-        self._lifecycle.begin_batch(size)
-
-    def _send_in_transaction(self, *message: Any) -> None:
-        raw, transaction = self._transport, self._lifecycle.transaction
-        try:
-            raw.publish(*message)
-        except BaseException:
-            if raw.lost and not self._client._engine.is_retrying():
-                transaction.discard()
-            raise
-        transaction.record_publish(raw)
-
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
         self,
         exchange: str,
         routing_key: str,
         body: bytes,
         properties: dict[str, Any] | None = None,
-        mandatory: bool = False,
+        mandatory: bool | None = None,
         timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:
@@ -529,7 +513,8 @@ class Channel:
             routing_key: The routing key.
             body: The message body.
             properties: Message properties by their AMQP names, including `headers`.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
                 seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
@@ -538,14 +523,12 @@ class Channel:
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
             TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
                 `confirm_timeout`. The message may still be delivered.
-            MessageNacked: In confirm mode, the broker rejected the message.
-            MessageReturned: In confirm mode, a mandatory message was unroutable and
+            MessageNacked: The broker rejected this message or an earlier one.
+            MessageReturned: This or an earlier mandatory message was unroutable, and
                 `events["basic_return"]` has no callback.
         """
-        if self._lifecycle.state is _FAILED:
-            self._reopen_within(timeout)
         record = self._transport.properties(properties or {})
-        self._publish_record(
+        self._publisher.publish(
             exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         )
 
@@ -559,75 +542,14 @@ class Channel:
         timeout: float | None,
         confirm_timeout: float | None,
     ) -> None:
-        """Publish like `publish`, with a properties record from `_transport.properties`."""
-        lifecycle = self._lifecycle
-        if lifecycle.state is _FAILED:
+        """Make one attempt at `publish`, with a properties record from `_transport.properties`."""
+        if self._lifecycle.state is _FAILED:
             self._reopen_within(timeout)
-        if confirm_timeout is None or not lifecycle.confirming or self._client.buffer is not None:
-            self._send(exchange, routing_key, body, record, mandatory, timeout)
-            return
-        if self._client.capabilities._is_backend:  # it may wait for the confirm in `publish`
-            timeout = min(timeout or confirm_timeout, confirm_timeout)
-        elif confirm_timeout and (socket := self._transport.socket_channel) is not None:
-            socket.wait_while_blocked(timeout, record)  # `confirm_timeout` applies only after this
-            timeout = min(timeout or confirm_timeout, confirm_timeout)
-        self._send_confirmed(
-            exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
-        )
-
-    def _send_confirmed(  # noqa: PLR0913 -- as publish
-        self,
-        exchange: str,
-        routing_key: str,
-        body: bytes,
-        record: Any,
-        mandatory: bool = False,
-        timeout: float | None = None,
-        confirm_timeout: float | None = None,
-    ) -> None:
-        """Publish a message and wait for its confirm."""
-        raw, publishes = self._transport, self._lifecycle.publishes
-        expected = returned = acked = None
-        if mandatory and not self._has_return_callbacks:
-            if not self._window:  # their publishers have already received an error
-                publishes.unawaited_returns.clear()
-            expected = publishes.expect_return(exchange, routing_key, body_bytes(body), record)
-        try:
-            number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-            if timeout is None or confirm_timeout is not None or not (socket := raw.socket_channel):
-                acked = raw.confirmed(number, confirm_timeout)
-            else:
-                acked = socket.wait_unless_stalled(partial(raw.confirmed, number), timeout)
-        finally:
-            if expected is not None:
-                returned = publishes.finish(expected, confirmed=acked is not None)
-        if not acked:
-            raise nack_error(exchange, routing_key, number, publishes.reason_for(number))
-        if returned is not None:
-            raise returned_error(returned)
-
-    def _send_windowed(
-        self,
-        exchange: str,
-        routing_key: str,
-        body: bytes,
-        record: Any,
-        mandatory: bool = False,
-        timeout: float | None = None,
-    ) -> None:
-        """Publish a message, and wait for half of the confirm window if the window is full.
-
-        An error from that wait may refer to an earlier message. This one has been published.
-        """
-        raw = self._transport
-        if mandatory:
-            self._lifecycle.publishes.expect_unawaited_return()
-        raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-        if raw.unconfirmed >= self._window:
-            if timeout is not None and (socket := raw.socket_channel):
-                wait = partial(raw.wait_for_answers, self._window // 2)
-                socket.wait_unless_stalled(wait, timeout)
-            self.wait_for_confirms(self._window // 2)
+        message = exchange, routing_key, body, record, mandatory
+        if confirm_timeout is None or self._client.buffer is not None or self._transactional:
+            self._send(*message, timeout)
+        else:
+            self._publisher.send_and_wait(message, timeout, confirm_timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
         """Block until the broker has confirmed the messages published on this channel.
@@ -641,31 +563,13 @@ class Channel:
             MessageReturned: A mandatory message was unroutable and no callback handled it.
             RecoverableConnectionError: An error closed the channel before all confirms arrived.
             TimeoutError: The timeout expired first.
+            ValueError: The channel has no confirms, because `confirm_publish` is false.
         """
         if self._client.buffer is not None:
             flush = partial(self._client.buffer.flush, timeout)
             self._client._engine.call_in_scope(flush, lifecycle=self._connection_lifecycle)
             return
-        if self._lifecycle.state is _FAILED:
-            self._reopen_within(timeout)
-        raw, publishes = self._transport, self._lifecycle.publishes
-        publishes.raise_if_lost()
-        nacked = raw.wait_for_confirms(outstanding, timeout)
-        if nacked:
-            text = f"the broker rejected {len(nacked)} messages"
-            raise MessageNacked(with_reason(text, publishes.reason_for(nacked[-1])), nacked[0])
-        returned = publishes.take_unawaited_return()
-        if returned is not None:
-            raise returned_error(returned)
-
-    def _on_returned(self, returned: Returned) -> None:
-        publishes = self._lifecycle.publishes
-        if self._has_return_callbacks or not self._confirming:
-            error = self._dispatch_return(returned)
-            if error is not None:
-                raise error
-        elif not publishes.record_return(returned):
-            publishes.unawaited_returns.append(returned)
+        self._publisher.wait_for_confirms(outstanding, timeout)
 
     @property
     def _has_return_callbacks(self) -> bool:
@@ -685,7 +589,7 @@ class Channel:
 
     def tx_select(self) -> None:
         """Put the channel in transaction mode (`tx.select`)."""
-        self._call(spec.TxSelect())
+        self._transactions.select()
 
     @uninterruptible_if_embedded
     def tx_commit(self) -> None:
@@ -697,14 +601,12 @@ class Channel:
             PreconditionFailed: An error closed the channel after some of the publishes. The
                 transaction is rolled back. After such an error, `tx_rollback` starts a new one.
         """
-        run(self._lifecycle.transaction.end(lambda call: call(self._usable_transport), commit=True))
+        self._transactions.end(commit=True)
 
     @uninterruptible_if_embedded
     def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction (`tx.rollback`)."""
-        run(
-            self._lifecycle.transaction.end(lambda call: call(self._usable_transport), commit=False)
-        )
+        self._transactions.end(commit=False)
 
     # -- consuming
 
@@ -1037,7 +939,7 @@ class Channel:
         return raw_message
 
     def basic_publish(  # noqa: PLR0913 -- its fields in AMQP
-        self, msg: Any, exchange: str = "", routing_key: str = "", mandatory: bool = False,
+        self, msg: Any, exchange: str = "", routing_key: str = "", mandatory: bool | None = None,
         immediate: bool = False, timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:  # fmt: skip
@@ -1047,7 +949,8 @@ class Channel:
             msg: A message from `prepare_message`, or a py-amqp message.
             exchange: The exchange name.
             routing_key: The routing key.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             immediate: Must be false.
             timeout: Maximum time to wait while the broker blocks publishers, in seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
@@ -1179,12 +1082,22 @@ class Channel:
         if self._pool is None:
             self.close()
         else:
-            self._pool.release(self)
+            close_without_masking(partial(self._pool.release, self), self._client._handled)
 
     @uninterruptible_if_embedded
     def close(self) -> None:
-        """Close the channel and requeue its unacked messages. Closing it again has no effect."""
+        """Close the channel and requeue its unacked messages. Closing it again has no effect.
+
+        Like `Connection.close`, this first waits for confirms, and raises if a message has failed.
+        """
+        try:
+            close_without_masking(self._publisher.finish, self._client._handled)
+        finally:
+            self._close_transport()
+
+    def _close_transport(self) -> None:
         self._lifecycle.close()
+        self._transactions.close()
         self._transport.close()
 
     @hands_over_if_embedded

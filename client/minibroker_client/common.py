@@ -321,6 +321,7 @@ def send_reply(
     reply_options: dict[str, Any] = {
         "routing_key": req.properties["reply_to"],
         "correlation_id": req.properties.get("correlation_id"),
+        "mandatory": False,  # the caller may have stopped waiting
         "serializer": registry.type_to_name.get(req.content_type or ""),
         **props,
     }

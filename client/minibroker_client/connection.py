@@ -7,6 +7,7 @@ same URL or an alternate. `blocking.engine` does the connecting and reconnecting
 from __future__ import annotations
 
 import logging
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -17,12 +18,14 @@ from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.real_time import monotonic
-from minibroker.common.signals import suppress_errors
+from minibroker.common.signals import reraise_interrupt
 from minibroker.common.urls import is_url
 
 from .blocking.attributes import Parameter, default_port, default_user
+from .blocking.closing import close_without_masking, log_unreported
 from .blocking.connection_pool import ChannelPool, ConnectionPool
 from .blocking.engine import Engine, is_open
+from .blocking.failures import reports_earlier
 from .blocking.reconnecting_channel import open_channel
 from .blocking.retry import NO_JITTER, ONE_SECOND, RetryPolicy
 from .channel import Channel, maybe_channel
@@ -88,9 +91,9 @@ class Connection:
         transport: The URL scheme to use if `hostname` has none. Defaults to `amqp`.
         connect_timeout: The timeout for one connection attempt, in seconds.
         transport_options: See docs/reference/transport-options.md. On every transport,
-            `confirm_publish` enables publisher confirms, and `max_retries`, `interval_start`,
-            `interval_step`, `interval_max`, `connect_retries_timeout`, `errback` and `callback`
-            control connection retries.
+            `confirm_publish` makes a publish wait for its confirm, and `max_retries`,
+            `interval_start`, `interval_step`, `interval_max`, `connect_retries_timeout`, `errback`
+            and `callback` control connection retries.
         heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
             disables heartbeats. Over `amqp://`, it is rounded up to whole seconds.
         failover_strategy: `"round-robin"`, `"shuffle"`, or a function that takes the list of URLs
@@ -123,6 +126,8 @@ class Connection:
     _copied_query = ""
     """The original's query string in a copy, because no constructor argument can carry it."""
     _was_closed = False
+    _handled: BaseException | None = None
+    """The exception that was being handled when the `with` block began, if any."""
     _default_channel: Channel | None = None
     _described: KombuTransport | None = None
 
@@ -335,6 +340,8 @@ class Connection:
         lifecycle = self._engine.lifecycle
         if lifecycle.lost_consumers:
             lifecycle.report_lost_consumers()
+        if lifecycle.has_returns:
+            lifecycle.report_returns()
         transport = lifecycle.transport
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
@@ -352,6 +359,8 @@ class Connection:
             engine.recover_and_drain(lifecycle, error, timeout)
         if lifecycle.lost_consumers:
             lifecycle.report_lost_consumers()
+        if lifecycle.has_returns:
+            lifecycle.report_returns()
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.
@@ -407,6 +416,10 @@ class Connection:
         if offline:
             return Channel(self, self._offline)
         confirm = self._engine.settings.confirm_publish
+        if confirm is None:  # a backend's publish waits for the reply anyway
+            confirm = (
+                self.buffer is None and self.capabilities._is_backend and self.capabilities.confirms
+            )
         if self._engine.recovers and self.parameters.is_shared_directory:
             return open_channel(self, confirm)
         return Channel(self, self._engine.transport_connection, confirm)
@@ -447,8 +460,8 @@ class Connection:
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Block until the broker has confirmed every message published on this connection.
 
-        Use this with the transport option `confirm_window` or `buffer`. With a buffer, the client
-        reconnects as often as necessary.
+        On a data directory, the messages are then on disk. The client reconnects as often as
+        necessary for messages in a buffer, and for those that were published with `retry=True`.
 
         Args:
             timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
@@ -459,15 +472,16 @@ class Connection:
             RecoverableConnectionError: A channel or the connection closed before all confirms
                 arrived.
             TimeoutError: The timeout expired first.
+            ValueError: The transport option `confirm_publish` is false.
         """
         if self.buffer is not None:
             self.buffer.flush(timeout)
             return
         end = None if timeout is None else monotonic() + timeout
-        for channel in self._engine.open_channels():
-            if channel._confirming:
-                channel.wait_for_confirms(0, timeout)
-                timeout = None if end is None else max(0.0, end - monotonic())
+        channels = self._engine.open_channels()
+        for channel in [each for each in channels if each._publisher.reports_failures] or channels:
+            channel.wait_for_confirms(0, timeout)
+            timeout = None if end is None else max(0.0, end - monotonic())
 
     def heartbeat_check(self, rate: int = 2) -> None:
         """Check the connection's heartbeats, and raise a connection error if it has been lost.
@@ -909,8 +923,12 @@ class Connection:
         Args:
             channel: The channel to close.
         """
-        with suppress_errors(*self.connection_errors, *self.channel_errors):
+        try:
             channel.close()
+        except (*self.connection_errors, *self.channel_errors) as error:
+            reraise_interrupt()
+            if reports_earlier(error):
+                log_unreported("while closing a channel", error)
 
     # -- closing
 
@@ -928,7 +946,12 @@ class Connection:
     @uninterruptible_if_embedded
     def _close(self) -> None:
         """Close the connection, even a pooled one, and discard the state needed to recover."""
+        with self._engine.lifecycle.closing:
+            self._finish_and_close()
+
+    def _finish_and_close(self) -> None:
         try:
+            self._engine.finish_publishes()
             if self.buffer is not None:
                 self.buffer._finish()
         finally:
@@ -967,10 +990,8 @@ class Connection:
     @uninterruptible_if_embedded
     def release(self) -> None:
         """Return the connection to its pool, or close it if it has no pool."""
-        if self._pool is None:
-            self._close()
-        else:
-            self._pool.release(self)
+        handled, self._handled, pool = self._handled, None, self._pool
+        close_without_masking(self._close if pool is None else partial(pool.release, self), handled)
 
     def close(self) -> None:
         """Close the connection, or return it to its pool if it has one. Equivalent to `release`.
@@ -978,7 +999,10 @@ class Connection:
         Any thread or signal handler may call this. Calls that are waiting, reconnecting or retrying
         then raise `RecoverableConnectionError`. A later call that needs a channel connects again.
 
-        With the transport option `buffer`, this first waits up to `connect_timeout` for confirms.
+        This first waits for outstanding confirms, until none has arrived for 10 seconds, and raises
+        if any message has failed. If another exception is propagating, it logs the error instead.
+
+        With the transport option `buffer`, it waits up to `connect_timeout` for confirms.
         A broker that is frozen or is blocking the connection delays it by up to 5 seconds more.
         """
         self.release()
@@ -989,10 +1013,11 @@ class Connection:
         This has no effect on a connection without a pool.
         """
         if self._pool is not None:
-            self._pool.replace(self)
+            close_without_masking(partial(self._pool.replace, self), self._handled)
 
     @hands_over_if_embedded
     def __enter__(self) -> Self:
+        self._handled = sys.exception()
         return self
 
     @uninterruptible_if_embedded

@@ -221,7 +221,7 @@ class Exchange(Entity):
         self,
         message: messages.Message | str | bytes,
         routing_key: str | None = None,
-        mandatory: bool = False,
+        mandatory: bool | None = None,
         immediate: bool = False,
         exchange: Exchange | str | None = None,
     ) -> None:
@@ -230,7 +230,8 @@ class Exchange(Entity):
         Args:
             message: A message built by `Exchange.Message`, or a `str` or `bytes` body.
             routing_key: The routing key.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             immediate: Must be false.
             exchange: An exchange to publish to instead of this one.
 

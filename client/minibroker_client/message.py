@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 from datetime import datetime
 from logging import Logger
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.wire.fields import IMMUTABLE_TYPES
@@ -23,7 +23,7 @@ from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
-from .transport.base import Delivery, PublishedMessage, Returned
+from .transport.base import Delivery, PropertyValues, PublishedMessage, Returned
 
 if TYPE_CHECKING:
     from .channel import Channel
@@ -510,17 +510,30 @@ def copied(value: Any) -> Any:
     return value
 
 
-def returned_error(returned: Returned) -> MessageReturned:
-    """Build the `MessageReturned` error for a returned message, which cannot be settled."""
-    published, properties = returned.message, returned.message.properties
-    message = Message(
-        published.body,
+class _Published(NamedTuple):
+    exchange: str
+    routing_key: str
+    body: bytes
+    properties: PropertyValues
+
+
+def undelivered_message(
+    exchange: str, routing_key: str, body: bytes, properties: PropertyValues
+) -> Message:
+    """Build a `Message` for a published message that reached no queue, and cannot be settled."""
+    return Message(
+        body,
         content_type=properties.content_type,
         content_encoding=properties.content_encoding,
-        delivery_info={"exchange": published.exchange, "routing_key": published.routing_key},
-        properties=MessageProperties.of(published),
+        delivery_info={"exchange": exchange, "routing_key": routing_key},
+        properties=MessageProperties.of(_Published(exchange, routing_key, body, properties)),
         headers=copied(properties.headers or {}),
     )
-    return MessageReturned(
-        message, returned.reply_code, returned.reply_text, published.exchange, published.routing_key
-    )
+
+
+def returned_error(returned: Returned) -> MessageReturned:
+    """Build the `MessageReturned` error for a returned message."""
+    published = returned.message
+    exchange, routing_key = published.exchange, published.routing_key
+    message = undelivered_message(exchange, routing_key, published.body, published.properties)
+    return MessageReturned(message, returned.reply_code, returned.reply_text, exchange, routing_key)

@@ -96,6 +96,19 @@ class ProducerPool(Resource[PooledProducer]):
             raise
         return resource
 
+    @uninterruptible_if_embedded
+    def release(self, resource: PooledProducer) -> None:
+        """Return a producer to the pool, once its messages are confirmed.
+
+        Args:
+            resource: The producer. It is ignored if it was already released or replaced.
+        """
+        try:
+            if resource in self._used:
+                self.release_resource(resource)  # it waits, so the pool's lock must not be held
+        finally:
+            super().release(resource)
+
     def release_resource(self, resource: PooledProducer) -> None:
         """Detach a producer from its connection and return the connection to its pool.
 

@@ -19,8 +19,9 @@ from .blocking.declaring import maybe_declare
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
 from .compression import compress, forwarded_codec
-from .exceptions import NotBoundError, RecoverableConnectionError
+from .exceptions import MiniBrokerClientError, NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
+from .lifecycle.named_queues import requires_queue
 from .message import Message, copied
 from .queue import Queue
 from .serialization import dumps
@@ -39,7 +40,7 @@ PROPERTIES: tuple[str, ...] = (
 )  # fmt: skip
 """The AMQP properties that `publish` accepts, apart from content type and encoding."""
 _DEFAULTS: dict[str, Any] = {
-    **dict.fromkeys(PROPERTIES), "priority": 0, "mandatory": False, "content_type": None,
+    **dict.fromkeys(PROPERTIES), "priority": 0, "mandatory": None, "content_type": None,
     "content_encoding": None, "serializer": None, "compression": None, "exchange": None,
     "timeout": None, **dict.fromkeys(SQS_ARGUMENTS),
 }  # fmt: skip
@@ -70,7 +71,7 @@ class PreparedMessage:
     properties: dict[str, Any]
     exchange: Exchange | str
     routing_key: str
-    mandatory: bool
+    mandatory: bool | None
     timeout: float | None
 
 
@@ -83,7 +84,7 @@ class _PublishRequest:
     body: bytes
     kind: tuple[Any, ...]
     own: PerMessageProperties | None
-    mandatory: bool
+    mandatory: bool | None
     timeout: float | None
     confirm_timeout: float | None
     declare: list[Exchange | Queue]
@@ -106,8 +107,8 @@ class Producer:
         auto_declare: Declare `exchange` before the first publish. Defaults to true.
         compression: The default compression codec. By default, bodies are not compressed.
         on_return: Called with `(exception, exchange, routing_key, message)` for an unroutable
-            mandatory message. It runs during `drain_events` or, in confirm mode, before `publish`
-            returns.
+            mandatory message. It runs during `drain_events`, `wait_for_confirms` or `close`, or
+            earlier: with `confirm_publish`, before `publish` returns.
 
     Example:
         ```python
@@ -129,6 +130,8 @@ class Producer:
     routing_key: str = ""
     auto_declare: bool = True
     on_return: Callable[[Exception, str, str, Message], object] | None = None
+    _own: tuple[str, str] | None = None
+    """The exchange and routing key that lead to the queue of a `SimpleQueue`."""
     __connection__: Connection | None = None
     """The connection, if the producer was created with one instead of a channel."""
 
@@ -161,9 +164,9 @@ class Producer:
         if channel is not None:
             self.revive(channel)
 
-    def publish(  # noqa: PLR0913 -- Kombu's signature, the properties of AMQP spelled out
+    def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path, with Kombu's signature
         self, body: Any, routing_key: str | None = None, delivery_mode: int | str | None = None,
-        mandatory: bool = False, immediate: bool = False, priority: int | None = 0,
+        mandatory: bool | None = None, immediate: bool = False, priority: int | None = 0,
         content_type: str | None = None, content_encoding: str | None = None,
         serializer: str | None = None, headers: Mapping[str, Any] | None = None,
         compression: str | None = None, exchange: Exchange | str | None = None,
@@ -182,14 +185,16 @@ class Producer:
     ) -> None:  # fmt: skip
         """Serialize and publish a message.
 
-        Connection and channel errors from the transport are raised unless `retry` handles them.
+        On a server, this does not wait for the confirm by default, so a failure is raised by the
+        next publish, `wait_for_confirms` or `close`. The error's `failed_messages` has the details.
 
         Args:
             body: The value to send.
             routing_key: The routing key. Defaults to the producer's.
             delivery_mode: 1 or `"transient"`, or 2 or `"persistent"`. Defaults to the exchange's
                 mode, or to persistent.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             immediate: Must be false.
             priority: The message priority, from 0 to 255.
             content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
@@ -200,7 +205,8 @@ class Producer:
             headers: Application headers.
             compression: The compression codec. Defaults to the producer's.
             exchange: The exchange or its name. Defaults to the producer's.
-            retry: Reconnect and retry after a recoverable error.
+            retry: Reconnect and retry after a recoverable error, also if the connection is lost
+                between the return of this call and the confirm. That can duplicate the message.
             retry_policy: Retry settings, with the argument names of `Connection.ensure`.
             declare: Exchanges and queues to declare first, once per connection.
             expiration: The message TTL, in seconds or as a `timedelta`.
@@ -228,9 +234,9 @@ class Producer:
         Raises:
             EncodeError: The body cannot be serialized or compressed.
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            MessageNacked: In confirm mode, the broker rejected the message.
-            MessageReturned: In confirm mode, a mandatory message was unroutable and no return
-                callback is set. Without confirms, `drain_events` raises this error.
+            MessageNacked: The broker rejected this message or an earlier one.
+            MessageReturned: This or an earlier mandatory message was unroutable, and no return
+                callback is set.
             TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
                 `confirm_timeout`. The message may still be delivered.
             OperationalError: The broker was unreachable and all retries failed.
@@ -284,7 +290,17 @@ class Producer:
             record = with_message_properties(
                 record, headers, correlation_id, message_id, timestamp, ttl
             ) or self._record(kind, (headers, correlation_id, message_id, timestamp, ttl))
-        channel._send(name, key, body, record, mandatory, timeout)
+        publisher = channel._publisher  # its `publish` is inlined, to save three calls
+        if is_implied := mandatory is None:
+            mandatory = requires_queue(name, key, record, self._own) and publisher.default_mandatory
+        elif mandatory:
+            publisher.expects_returns = True
+        try:
+            channel._send(name, key, body, record, mandatory, timeout)
+        except MiniBrokerClientError as error:
+            message = name, key, body, record, mandatory, timeout, None
+            if not publisher.handle_failure(error, is_implied, message):
+                raise
 
     def batch(self, max_size: int = DEFAULT_BATCH_SIZE) -> Batch:
         """Create a context manager in which `publish` does not wait for each confirm.
@@ -431,9 +447,9 @@ class Producer:
             with ReplyDeadline(request.timeout):
                 channel, record = self._declare_for(request)
             timeout = channel._client._engine.time_left()
-        channel._publish_record(
+        channel._publisher.publish(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
-            request.confirm_timeout,
+            request.confirm_timeout, self._own,
         )  # fmt: skip
         if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
             self._fast_channel = channel
@@ -600,7 +616,7 @@ def _bytes_of(body: Any) -> bytes:
 class Batch:
     """A context manager that pipelines publisher confirms. Create one with `Producer.batch`.
 
-    Messages are still sent immediately, but in confirm mode `publish` does not wait for each
+    Messages are still sent immediately, but `publish` does not wait for each
     confirm. When `max_size` messages are unconfirmed, it waits for half of them. The end of the
     block waits for the rest. An error can therefore refer to any message in the block.
 
@@ -619,7 +635,7 @@ class Batch:
 
     def __enter__(self) -> Self:
         channel = self.producer.channel
-        channel._begin_batch(self.max_size)
+        channel._lifecycle.begin_batch(self.max_size)
         self._channels.append(channel)
         return self
 
@@ -634,13 +650,12 @@ class Batch:
     def flush(self) -> None:
         """Block until all published messages are confirmed.
 
-        This has no effect unless the channel is in confirm mode or the connection has a publish
-        buffer.
+        This has no effect with `confirm_publish=False`.
 
         Raises:
             MessageNacked: The broker rejected a message.
             MessageReturned: A mandatory message was unroutable and no callback handled it.
         """
         channel = self.producer.channel
-        if channel._confirming or channel._client.buffer is not None:
+        if channel._publisher.reports_failures or channel._client.buffer is not None:
             channel.wait_for_confirms()

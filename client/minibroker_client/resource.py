@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from contextlib import ExitStack
 from typing import Any, Generic, Self, TypeVar, cast
 
 from minibroker.common.condition import Condition
@@ -13,6 +14,7 @@ from minibroker.common.interrupts import (
 )
 from minibroker.common.real_time import monotonic
 
+from .blocking.closing import close_without_masking
 from .exceptions import LimitExceeded
 
 __all__ = ["Resource"]
@@ -155,8 +157,9 @@ class Resource(Generic[T]):
             self._used.clear()
             self._free.clear()
             self._changed.notify_all()
-        for resource in closing:
-            self.close_resource(resource)
+        with ExitStack() as stack:  # an error must not leave the others open
+            for resource in reversed(closing):
+                stack.callback(self.close_resource, resource)
 
     def resize(
         self, limit: int | None, force: bool = False, ignore_errors: bool = False,
@@ -211,7 +214,7 @@ class Resource(Generic[T]):
 
     def __exit__(self, *_: object) -> None:
         """Close the pool and all its resources."""
-        self.force_close_all()
+        close_without_masking(self.force_close_all, None)
 
 
 def _validated_limit(limit: Any) -> int | None:

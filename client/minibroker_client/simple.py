@@ -333,6 +333,8 @@ class SimpleQueue(SimpleBase):
             routing_key=queue.routing_key or (queue.name if _uses_default_exchange(queue) else ""),
             compression=compression,
         )
+        if producer.exchange.type in {"direct", "fanout", "topic"}:  # others may filter or delay
+            producer._own = producer.exchange.name, producer.routing_key
         super().__init__(channel, producer, consumer, self.no_ack if no_ack is None else no_ack)
 
 

@@ -21,7 +21,7 @@ def product_calls(function):
     return [name for name in calls(function) if not name.startswith(("test_", "differing_"))]
 
 
-@pytest.mark.parametrize(("confirm", "budget"), [(False, 12), (True, 23)])
+@pytest.mark.parametrize(("confirm", "budget"), [(None, 13), (True, 27)])
 def test_a_message_stays_within_its_call_budget(broker, confirm, budget):
     acked = []
 
@@ -56,7 +56,7 @@ def test_a_message_whose_properties_are_read_stays_within_its_call_budget(connec
         for _ in range(3):
             round_trip()
         called = product_calls(round_trip)
-    assert len(called) <= 18, called
+    assert len(called) <= 19, called
 
 
 def test_put_get_and_ack_on_a_data_directory_stay_within_their_call_budget(tmp_path, monkeypatch):
@@ -72,4 +72,4 @@ def test_put_get_and_ack_on_a_data_directory_stay_within_their_call_budget(tmp_p
         for _ in range(3):
             round_trip()
         called = min((product_calls(round_trip) for _ in range(5)), key=len)  # without contention
-    assert len(called) <= 42, called
+    assert len(called) <= 44, called

@@ -14,9 +14,9 @@ from minibroker import Broker
 from minibroker_client import Connection, Producer, Queue
 from minibroker_client.common import drain_consumer
 from minibroker_client.exceptions import (
+    MessageNacked,
     NotFound,
     OperationalError,
-    RecoverableConnectionError,
 )
 
 from ..support.servers.shared import rabbitmq_vhost
@@ -77,7 +77,7 @@ def test_messages_unconfirmed_when_the_channel_closed_are_reported(
             channel.publish("nowhere", "", b"2")
     with suppress(NotFound):
         channel.declare_queue("nowhere", passive=True)
-    with pytest.raises(RecoverableConnectionError, match="not confirmed when an error closed"):
+    with pytest.raises((MessageNacked, NotFound), match="1 to queue 'amq.gen"):
         channel.wait_for_confirms()
     channel.wait_for_confirms()
 
@@ -127,7 +127,7 @@ def test_a_channel_reopens_after_an_error_in_a_batch(channel: Channel) -> None:
     assert JOBS(channel).queue_declare(passive=True).message_count == 3
 
 
-def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
+def test_wait_for_confirms_reports_a_nack_of_a_failed_channel(
     connection: Connection,
 ) -> None:
     connection.transport_options["confirm_window"] = 10
@@ -136,7 +136,7 @@ def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
     cause_channel_error(channel)
-    with pytest.raises(RecoverableConnectionError, match="1 messages were not confirmed"):
+    with pytest.raises(MessageNacked, match="rejected 1 messages"):
         connection.wait_for_confirms(TIMEOUT)
 
 

@@ -117,6 +117,8 @@ def test_a_batch_raises_returns_at_its_end_without_masking_another_error(broker:
             fill(1)
         with pytest.raises(ZeroDivisionError):
             fill(0)
+        with pytest.raises(MessageReturned):
+            connection.wait_for_confirms()
 
 
 def test_a_batch_without_confirms_publishes_normally(connection: Connection) -> None:

@@ -179,9 +179,9 @@ def test_each_alternate_is_tried_within_the_policy(network: Network, how: float)
         lambda connection: connection.connect(),
         lambda connection: connection.ensure_connection(timeout=3),
         lambda connection: connection.ensure_connection(max_retries=0),
-        lambda connection: connection.Producer().publish(1, routing_key="q", timeout=3),
+        lambda connection: connection.Producer().publish(1, exchange="amq.direct", timeout=3),
         lambda connection: connection.Producer().publish(
-            1, routing_key="q", retry=True, retry_policy={"max_retries": 1}
+            1, exchange="amq.direct", retry=True, retry_policy={"max_retries": 1}
         ),
     )
     for use in uses:

@@ -95,7 +95,7 @@ def test_releasing_a_producer_releases_its_connection(broker: Broker) -> None:
 def test_an_error_in_a_with_block_discards_the_connection(broker: Broker) -> None:
     pool = producers[Connection(broker)]
     producer = pool.acquire()
-    producer.publish(b"x")
+    producer.publish(b"x", mandatory=False)
     used = producer.connection
     with pytest.raises(KeyError), producer:
         raise KeyError
@@ -114,7 +114,7 @@ def test_releasing_a_producer_without_a_pool_does_nothing() -> None:
 def test_closing_a_producer_pool_releases_its_connections(broker: Broker) -> None:
     connection = Connection(broker)
     producer = producers[connection].acquire()
-    producer.publish(b"x")
+    producer.publish(b"x", mandatory=False)
     used = producer.connection
     assert used is not None
     producers[connection].force_close_all()

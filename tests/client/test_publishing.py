@@ -93,7 +93,7 @@ def test_an_exchange_given_by_name_is_not_declared(channel: Channel) -> None:
 def test_one_message_can_go_to_another_exchange(channel: Channel, queue: Queue) -> None:
     publisher = Producer(channel, routing_key="k")
     transient = Exchange("e", delivery_mode=1)
-    publisher.publish(b"1", **RAW)
+    publisher.publish(b"1", mandatory=False, **RAW)
     publisher.publish(b"2", exchange=transient, **RAW)
     message = only_message(queue)
     assert (message.body, message.properties["delivery_mode"]) == (b"2", 1)
@@ -105,7 +105,7 @@ def test_one_message_can_go_to_another_exchange(channel: Channel, queue: Queue) 
 
 def test_another_default_exchange_takes_effect_at_once(channel: Channel, queue: Queue) -> None:
     publisher = Producer(channel, routing_key="k")
-    publisher.publish(b"1", **RAW)
+    publisher.publish(b"1", mandatory=False, **RAW)
     publisher.exchange = Exchange("e", delivery_mode=1)
     publisher.publish(b"2", **RAW)
     publisher.publish(b"3", **RAW)
@@ -150,7 +150,9 @@ def test_a_nack_is_raised_in_confirm_mode(broker: Broker) -> None:
             publisher.publish(b"3", "nowhere", mandatory=True, **RAW)
 
 
-def test_a_channel_may_change_to_confirm_mode_at_any_time(channel: Channel) -> None:
+def test_a_channel_may_change_to_confirm_mode_at_any_time(connection: Connection) -> None:
+    connection.transport_options["confirm_publish"] = False
+    channel = connection.channel()
     publisher = Producer(channel, routing_key="q")
     channel.declare_queue("q", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     publisher.publish(b"1", **RAW)
@@ -261,7 +263,7 @@ def test_entities_are_declared_once_on_a_connection(channel: Channel) -> None:
 
 def test_a_with_block_releases_the_producer(connection: Connection) -> None:
     with Producer(connection) as publisher:
-        publisher.publish(b"x")
+        publisher.publish(b"x", mandatory=False)
     with pytest.raises(KeyError), Producer(connection):
         raise KeyError
     assert repr(publisher).startswith("<Producer: <Channel 1")

@@ -63,9 +63,11 @@ def test_a_returned_message_goes_to_the_callbacks(connection: Connection, channe
     assert message.delivery_info == {"exchange": "", "routing_key": "nowhere"}
 
 
-def test_an_unhandled_return_is_raised_by_drain_events(
-    connection: Connection, channel: Channel
+def test_without_confirms_an_unhandled_return_is_raised_by_drain_events(
+    connection: Connection,
 ) -> None:
+    connection.transport_options["confirm_publish"] = False
+    channel = connection.channel()
     channel.publish("", "nowhere", b"1", mandatory=True)
     with pytest.raises(MessageReturned, match="nowhere") as caught:
         connection.drain_events(timeout=0)

@@ -35,9 +35,9 @@ PROGRAMS = {
         124,
         NETWORK | {"minibroker.storage", "minibroker_client"},
     ),
-    "memory": (PUT, 204, NETWORK | {"minibroker.storage"}),
-    "file": (PUT, 245, NETWORK),
-    "amqp": (PUT, 124, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
+    "memory": (PUT, 209, NETWORK | {"minibroker.storage"}),
+    "file": (PUT, 250, NETWORK),
+    "amqp": (PUT, 130, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }
 """Each program, the most MiniBroker modules that it may import, and modules that it must not."""
 

@@ -55,7 +55,7 @@ def test_exploration_prints_the_report_of_the_page(tmp_path):
 
 
 def test_the_client_connection_publishes_json(broker, broker_connection):
-    broker_connection.Producer().publish({"id": 7}, exchange="", routing_key="unrouted")
+    broker_connection.Producer().publish({"id": 7}, exchange="amq.direct", routing_key="unrouted")
     broker.assert_published(body={"id": 7}, content_type="application/json")
 
 

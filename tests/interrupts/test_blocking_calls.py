@@ -84,6 +84,12 @@ def wait_for_confirms(client, connection, channel):
     return channel.wait_for_confirms
 
 
+@ours_only
+def wait_for_default_publishes(client, connection, channel):
+    publisher(client, channel, routing_key="b")()
+    return channel.wait_for_confirms
+
+
 @everyday
 def get(client, connection, channel):
     return partial(channel.basic_get, "a")

@@ -162,7 +162,7 @@ def test_published_message_sizes_are_a_histogram(
     with broker.listen() as server, Connection(server.url) as connection:
         producer = connection.Producer()
         for size in (0, 100, 101, 200_000):  # the largest body spans several frames
-            producer.publish(bytes(size), routing_key="nowhere")
+            producer.publish(bytes(size), routing_key="nowhere", mandatory=False)
         # A round trip, so the broker has received the messages.
         connection.default_channel.queue_declare("behind")
     samples = [each for each in scrape().samples if each.name.startswith("rabbitmq_message_size")]

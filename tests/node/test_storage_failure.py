@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.exceptions import PreconditionFailed
+from minibroker_client.exceptions import MessageNacked, PreconditionFailed
 
 from ..support.servers.serve import ServeProcess
 from ..support.waiting import TIMEOUT, wait_until
@@ -63,4 +63,6 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
                 message = queue.get(timeout=TIMEOUT)
                 assert message.payload == number
                 message.ack()
+            with pytest.raises(MessageNacked):
+                connection.wait_for_confirms()
         assert served.shut_down()[0] == 1  # not everything could be written

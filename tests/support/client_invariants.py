@@ -75,7 +75,7 @@ def _check_delivery_buffer(buffer: DeliveryBuffer) -> None:
 def _check_publish_tracker(tracker: PublishTracker) -> None:
     numbers = list(tracker.outstanding)
     assert numbers == sorted(numbers), "sequence numbers out of order"
-    assert tracker._nacked.isdisjoint(numbers), "a nacked publish is still unconfirmed"
+    assert tracker.nacked.isdisjoint(numbers), "a nacked publish is still unconfirmed"
     assert tracker._waiting.keys() <= tracker.outstanding.keys(), "a waiter missed its confirm"
     assert all(limit < len(numbers) for limit, _ in tracker._threshold_waiters), "a late waiter"
     for variants in tracker._mandatory.values():

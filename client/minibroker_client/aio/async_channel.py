@@ -34,14 +34,16 @@ from ..lifecycle.missing_queues import (
     needs_node_check,
     suspend_if_node_is_down,
 )
+from ..lifecycle.named_queues import requires_queue
 from ..lifecycle.pulling import has_limit
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
+from ..transport import get_transport
 from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
 from ..transport.method_fields import body_bytes
 from ..transport.property_records import to_field_table
-from ..transport.publishes import nack_error
+from ..transport.publishes import default_mandatory, nack_error
 from ..transport.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
@@ -163,15 +165,14 @@ class Channel:
             if not shell.closed:  # the connection may have been restored already
                 raise
 
-    def _count_lost_publishes(self) -> int:
-        return 0  # every publish awaits its own confirm, and has raised or is being retried
-
     def _on_state_change(self) -> None:
         lifecycle = self._lifecycle
         self._transport = lifecycle.transport
         self._directory_id = self._transport.directory_id
         self._shell = cast("AsyncShell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
+        capabilities = get_transport(self._client._urls[0].transport).capabilities
+        self._default_mandatory = lifecycle.confirming and default_mandatory(capabilities)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
             backoff = Backoff(self._client._settings.background_retry)
@@ -491,13 +492,13 @@ class Channel:
 
     # -- publishing
 
-    async def publish(
+    async def publish(  # noqa: C901 -- one loop for each reason to repeat the publish
         self,
         exchange: str,
         routing_key: str,
         body: bytes,
         properties: dict[str, Any] | None = None,
-        mandatory: bool = False,
+        mandatory: bool | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 -- not for the whole call
     ) -> None:
         """Publish a message without serializing its body. In confirm mode, wait for the confirm.
@@ -515,7 +516,8 @@ class Channel:
             routing_key: The routing key.
             body: The message body.
             properties: Message properties by their AMQP names, including `headers`.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
                 seconds. It does not limit the wait for a slow confirm. On a backend, it limits
                 the whole call.
@@ -547,6 +549,9 @@ class Channel:
                 self._on_error(raw, error)
                 if self._will_recover(raw, error):
                     continue
+                if mandatory is None and await self._recreates_queue(error):
+                    mandatory = True
+                    continue
                 if not self._may_be_collateral(raw, error):
                     raise
             else:
@@ -556,6 +561,12 @@ class Channel:
                 channel.on_return = self.on_return
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
             return
+
+    async def _recreates_queue(self, error: Exception) -> bool:
+        """Declare the queue of a returned message again, and return whether that succeeded."""
+        return isinstance(error, MessageReturned) and await self._lifecycle.declare_again(
+            error.exchange, error.routing_key
+        )
 
     def _may_be_collateral(self, raw: ChannelIO, error: Exception) -> bool:
         """Return whether a publish may have failed because another call closed the channel.
@@ -579,7 +590,7 @@ class Channel:
         routing_key: str,
         body: bytes,
         properties: dict[str, Any],
-        mandatory: bool,
+        mandatory: bool | None,
         timeout: float | None,  # noqa: ASYNC109 -- as publish
     ) -> None:
         """Make one attempt to publish a message on a transport channel."""
@@ -587,6 +598,8 @@ class Channel:
         publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
         expected = returned = acked = deadline = None
+        if mandatory is None:
+            mandatory = requires_queue(exchange, routing_key, record) and self._default_mandatory
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:

@@ -47,7 +47,7 @@ class Producer:
         routing_key: str | None = None,
         *,
         exchange: Any = None,
-        mandatory: bool = False,
+        mandatory: bool | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 -- as Channel.publish
         serializer: str | None = None,
         compression: str | None = None,
@@ -77,7 +77,8 @@ class Producer:
             body: The value to send.
             routing_key: The routing key. Defaults to the producer's.
             exchange: The exchange or its name. Defaults to the producer's.
-            mandatory: Ask the broker to return the message if it is unroutable.
+            mandatory: Report an unroutable message as an error. By default this is true for the
+                default exchange, unless the message is a reply.
             timeout: Maximum time to wait while the broker blocks publishers, in seconds.
             serializer: The serializer name. Defaults to the producer's.
             compression: The compression codec. Defaults to the producer's.

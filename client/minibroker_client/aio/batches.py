@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeAlias
 
 from ..exceptions import PublisherBlocked, PublisherRefused
 from ..message import returned_error
-from ..transport.publishes import MandatoryPublishes, nack_error
+from ..transport.publishes import MandatoryPublish, nack_error
 from ..transport.steps import ChannelIO, MaybeAwaitable
 from .shells.base import AsyncShell
 
@@ -34,7 +34,7 @@ class _Attempt:
     message: TrackedMessage
     was_unknown: bool
     """Whether an earlier attempt may have delivered the message."""
-    expected: MandatoryPublishes | None
+    expected: MandatoryPublish | None
     number: MaybeAwaitable[int] | None = None
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -41,11 +42,13 @@ class ConnectionPool(Resource["Connection"]):
     def prepare(self, resource: Connection) -> Connection:
         """Check whether the connection was lost while idle, so that it reconnects on first use."""
         resource._engine.notice_loss()
+        resource._handled = sys.exception()
         return resource
 
     def release(self, resource: Connection) -> None:
-        """Cancel the connection's consumers and return it to the pool."""
-        _stop_consumers(self, resource, resource._engine.open_channels())
+        """Wait for the connection's confirms, cancel its consumers and return it to the pool."""
+        engine = resource._engine
+        _end_use(self, resource, engine.finish_publishes, engine.open_channels())
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:
@@ -88,15 +91,18 @@ class ChannelPool(Resource[Channel]):
         return self.new() if resource.closed else resource
 
     def release(self, resource: Channel) -> None:
-        """Cancel the channel's consumers and return it to the pool."""
-        _stop_consumers(self, resource, [resource])
+        """Wait for the channel's confirms, cancel its consumers and return it to the pool."""
+        _end_use(self, resource, resource._publisher.finish, [resource])
         super().release(resource)
 
 
-def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> None:
-    """Cancel the consumers of an acquired resource. On failure, close it and free its pool slot."""
+def _end_use(
+    pool: Resource[T], resource: T, finish_publishes: Callable[[], None], channels: list[Channel]
+) -> None:
+    """Leave nothing to a resource's next user. On failure, close it and free its pool slot."""
     if resource in pool._used:
         try:
+            finish_publishes()
             for channel in channels:
                 channel._stop_consumers()
         except BaseException:

@@ -30,12 +30,14 @@ from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
 from ..transport.base import Address, ClientConnection
 from ..transport.deadlines import ReplyDeadline
 from ..transport.steps import run
+from .closing import finish_all
 from .ensuring import call_with_retries
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
     from ..connection import Connection
     from ..watcher import Watcher
+    from .unconfirmed import UnconfirmedPublishes
 
 logger = logging.getLogger("minibroker_client.connection")
 
@@ -46,7 +48,26 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     watcher: Watcher | None = None
     lost_consumers: tuple[StartedConsumer, ...] = ()
     """The consumers that the broker has ended, until `drain_events` has checked them."""
+    has_returns = False
+    """Whether a message was returned since `drain_events` last checked."""
     _requires_all = False
+
+    def __init__(self) -> None:
+        super().__init__(BLOCKING)
+        self.unconfirmed: set[UnconfirmedPublishes] = set()
+        """The channels' publishes, as long as they may have a failure to report."""
+        self.closing = threading.RLock()
+        """Held by `close`. Other threads' publishes wait for it, so that its own wait can end."""
+
+    def on_returned(self) -> None:
+        """Record a returned message for `report_returns`."""
+        self.has_returns = True
+
+    def report_returns(self) -> None:
+        """Raise for the returned messages, whose publisher may be waiting for their replies."""
+        self.has_returns = False
+        for each in list(self.unconfirmed):
+            each.check_returns()
 
     def require_all_consumers(self, is_required: bool) -> None:
         """Set whether the loss of any consumer is an error, as it is for a `ConsumerMixin`."""
@@ -129,9 +150,9 @@ class Engine:
         self._write_errors: set[str] = set()
         self.lock = threading.RLock()
         """Held during a connection attempt, and while a channel is reopened."""
-        self.lifecycle = Lifecycle(BLOCKING)
+        self.lifecycle = Lifecycle()
         """The connection's state. Closing ends it, and creates another for any later use."""
-        self._scope = _CallScope()
+        self.scope = _CallScope()
         forks.on_fork(self.forked)
 
     @property
@@ -201,8 +222,8 @@ class Engine:
         if not self.is_usable():
             now = self.connection.monotonic()
             outage = self.outage(retry, now)
-            if self._scope.end is not None:
-                outage.end = min(outage.end, max(self._scope.end, now + MIN_ATTEMPT_TIMEOUT))
+            if self.scope.end is not None:
+                outage.end = min(outage.end, max(self.scope.end, now + MIN_ATTEMPT_TIMEOUT))
             self._run(self._attempt, outage, wrap_errors=wrap_errors)
 
     def _run(
@@ -224,13 +245,13 @@ class Engine:
 
     def connect_on_first_use(self) -> None:
         """Connect for `default_channel`. Without any limit, stop after `connect_timeout`."""
-        policy, settings = self._scope.policy, self.settings
+        policy, settings = self.scope.policy, self.settings
         retry = settings.foreground_retry
         if policy is not None:
             retry = policy.for_connecting(settings.retry)
             if not policy.inherits_limits:
                 retry = replace(retry, max_retries=policy.max_retries)
-        if not retry.specified(*LIMITS) and self._scope.end is None:
+        if not retry.specified(*LIMITS) and self.scope.end is None:
             each = self.connection.parameters.connect_timeout
             retry = replace(retry, connect_retries_timeout=each and each * self.url_count)
         self.connect(retry)
@@ -304,6 +325,8 @@ class Engine:
             run(lifecycle.establish(transport, self.connection.monotonic(), resume))
         self._outage = None
         lifecycle.wake_watcher()
+        for each in list(lifecycle.unconfirmed):
+            each.resume()
         lifecycle.report_rejections()
 
     def _address(self, timeout: float | None) -> Address:
@@ -332,7 +355,7 @@ class Engine:
             policy: The retry settings to use instead of the transport options.
             lifecycle: The lifecycle that the call belongs to, if it began earlier.
         """
-        scope = self._scope
+        scope = self.scope
         outer_lifecycle, outer_policy, outer_end = scope.lifecycle, scope.policy, scope.end
         try:
             scope.lifecycle = lifecycle or outer_lifecycle or self.lifecycle
@@ -346,18 +369,18 @@ class Engine:
 
     def call_lifecycle(self) -> Lifecycle:
         """Return the lifecycle in which this thread's current call began. It may be closed."""
-        return self._scope.lifecycle or self.lifecycle
+        return self.scope.lifecycle or self.lifecycle
 
     def is_retrying(self) -> bool:
         """Return whether this thread's current call is retried if it fails."""
-        return self._scope.policy is not None
+        return self.scope.policy is not None
 
     def time_left(self) -> float | None:
         """Return the seconds until the deadline of this thread's current call, if it has one."""
         return (
             None
-            if self._scope.end is None
-            else max(0.0, self._scope.end - self.connection.monotonic())
+            if self.scope.end is None
+            else max(0.0, self.scope.end - self.connection.monotonic())
         )
 
     def call_by_policy(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
@@ -457,9 +480,13 @@ class Engine:
 
     # -- Closing
 
+    def finish_publishes(self) -> None:
+        """Wait a limited time for all confirms, and raise if any message has failed."""
+        finish_all(self.lifecycle.unconfirmed)
+
     def end_lifecycle(self) -> ClientConnection | None:
         """Close the lifecycle and create another. Returns the transport for the caller to close."""
-        ended, self.lifecycle, self._outage = self.lifecycle, Lifecycle(BLOCKING), None
+        ended, self.lifecycle, self._outage = self.lifecycle, Lifecycle(), None
         return ended.close()
 
     def close_transport(self, transport: ClientConnection | None) -> None:
@@ -471,7 +498,7 @@ class Engine:
     def forked(self, parent: int) -> None:
         """Reset the lock and the outbox in a forked child. Both belong to the parent."""
         forks.on_fork(self.forked)  # for the child's own forks
-        self.lock = threading.RLock()
+        self.lock, self.lifecycle.closing = threading.RLock(), threading.RLock()
         if self.connection.buffer is not None:
             self.connection.buffer.forked()
 

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker.common.signals import reraise_interrupt
 
-from ..exceptions import OperationalError
+from ..exceptions import MiniBrokerClientError, OperationalError
+from .failures import reports_earlier
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
@@ -42,16 +43,23 @@ def call_with_retries(
             if not isinstance(error, policy.retry_errors):
                 reraise_interrupt()
             connection._engine.call_lifecycle().raise_if_closed()
-            if retries >= max_retries or connection.monotonic() >= end:
+            if reports_earlier(error) or retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):
                     raise
-                raise OperationalError(str(error)) from error
+                raise _as_operational_error(error) from error
             failure = error
         retries += 1
         delays = delays or policy.intervals()
         delay = max(0.0, min(next(delays), end - connection.monotonic()))
         assert failure is not None
         _report(connection, failure, policy, delay)
+
+
+def _as_operational_error(error: BaseException) -> OperationalError:
+    final = OperationalError(str(error))
+    if isinstance(error, MiniBrokerClientError):
+        final.failed_messages = error.failed_messages
+    return final
 
 
 def _report(

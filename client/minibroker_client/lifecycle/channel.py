@@ -25,6 +25,7 @@ from .consumers import (
     change_prefetch,
 )
 from .deliveries import DeliveryBuffer
+from .named_queues import redeclarations
 from .reply_texts import is_queue_unavailable
 from .transaction import Transaction
 
@@ -86,10 +87,6 @@ class ChannelFacade(Protocol):
 
     def _reopen(self) -> MaybeAwaitable[None]:
         """Run `ChannelLifecycle.reopen`, or wait for the thread or task that is running it."""
-        ...
-
-    def _count_lost_publishes(self) -> int:
-        """Count the publishes on the closed transport channel whose failure no call has raised."""
         ...
 
     def _on_state_change(self) -> None:
@@ -182,7 +179,7 @@ class ChannelLifecycle:
             return
         publishes = channel.publish_tracker
         if is_replacement:
-            publishes.take_over(self.publishes, self.facade._count_lost_publishes())
+            publishes.take_over(self.publishes)
         self.transport, self.source, self.publishes = channel, source, publishes
         self._scope.track(self)
         self._handle(ChannelEvent.RESTORE)
@@ -376,6 +373,15 @@ class ChannelLifecycle:
         finally:
             await resolve(channel.close())
         return None
+
+    def can_declare_again(self, exchange: str, routing_key: str) -> bool:
+        """Return whether the application has described the queue of a returned message."""
+        return bool(redeclarations(self._scope.topology, exchange, routing_key))
+
+    async def declare_again(self, exchange: str, routing_key: str) -> bool:
+        """Recreate the missing queue of a returned message, and return whether that succeeded."""
+        methods = redeclarations(self._scope.topology, exchange, routing_key)
+        return bool(methods) and await self.rejection_of(*methods) is None
 
     async def restart_consumer(self, tag: str) -> None:
         """Start a consumer that has just become active again."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 from time import sleep
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from minibroker.common.interrupts import interruptible
 from minibroker.common.real_time import monotonic
@@ -28,6 +28,7 @@ from ..transport.base import (
     Arguments,
     Fetched,
     Listener,
+    RefusalCallback,
     TransportChannel,
     name_of,
 )
@@ -60,6 +61,11 @@ class MemoryChannel:
         self.publish_tracker = PublishTracker()
         self.tag_offset = 0
         """The highest delivery tag that belongs to a lost connection."""
+
+    @property
+    def local_channel(self) -> Self | None:
+        """The channel itself, as a `LocalChannel`."""
+        return self
 
     def call(self, method: MethodRecord) -> Any:
         """Execute an AMQP method on the model and return its reply; see `TransportChannel.call`."""
@@ -147,9 +153,10 @@ class MemoryChannel:
             try:  # `on_confirm` needs the lock. Not `with`: see `yield_and_acquire`.
                 if not inner.lock.acquire(False):
                     inner.vhost.broker.wait_for_lock(inner.lock)
+                returns = inner._returned
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.publish_tracker.published(number)
-                if not mandatory:  # otherwise a return must be dispatched before the confirm
+                if inner._returned == returns:  # a return must be dispatched before its confirm
                     self._take_immediate_confirm(number)
             finally:
                 try:  # noqa: SIM105 -- `suppress` is too slow here
@@ -159,6 +166,19 @@ class MemoryChannel:
         except MiniBrokerError as error:
             raise self.connection.handle_error(error, "basic.publish", inner) from error
         return number
+
+    def raise_refusals(self, on_refused: RefusalCallback | None) -> None:
+        """Call a function during each publish that fails. See `LocalChannel`."""
+        self.inner._on_refused = on_refused
+
+    def read_confirms(self) -> None:
+        """Handle the confirms and returns that the broker has queued."""
+        if not self.closed:
+            self.connection.reader.handle_events()
+
+    def confirm_earlier(self, timeout: float | None) -> bool:
+        """Return `True`, because a broker without a data directory has nothing to wait for."""
+        return True
 
     def _take_immediate_confirm(self, number: int) -> None:
         """Take the last publish's confirm if the broker sent it immediately. Needs the lock."""
@@ -358,6 +378,17 @@ class PersistentChannel(MemoryChannel):
         if not number and self._write_out():
             self._on_write_failure(False, timeout)
         return number
+
+    def confirm_earlier(self, timeout: float | None) -> bool:
+        """Wait until the publishes outside confirm mode are on disk. See `LocalChannel`."""
+        self.call_model("basic.publish", self._request_confirm)
+        return self.confirmed(0, timeout)
+
+    def _request_confirm(self) -> None:
+        self.connection.confirming = True
+        with self.inner.lock:
+            self.inner._confirm_when_written(0)
+            self.publish_tracker.published(0)
 
     def consume(
         self,

@@ -61,7 +61,8 @@ class BlockingDirectoryChannel(DirectoryChannel):
         if timeout is None and self.connection.blocked and current_deadline.get() is None:
             wait = BLOCKED_TIMEOUT
         number = super().publish(exchange, routing_key, body, properties, mandatory, wait)
-        if not self.confirming or self.connection.address.options.get("confirm_window"):
+        is_awaited = self.confirming and not self.has_background_confirms
+        if not is_awaited or self.connection.address.options.get("confirm_window"):
             self._unless_blocked(self.round_trip, timeout)
         return number
 
@@ -129,6 +130,10 @@ class DirectoryProtocol(NativeConnection):
 
 class _BlockingProtocol(DirectoryProtocol):
     channel_type = BlockingDirectoryChannel
+
+    def asks_for_rejected(self) -> bool:
+        """Return true by default. Confirms would make the broker sync after each message."""
+        return self.address.options.get("confirm_publish") is None
 
 
 class _BlockingConnection(SocketConnection):

@@ -23,7 +23,7 @@ from minibroker.common.signals import raised_by_signal_handler, reraise_interrup
 from .. import exceptions
 from ..transport import deadlines
 from ..transport.base import Address, ConnectionExtras, Listener
-from ..transport.deadlines import ReplyDeadline, ReplyTimeout, current_deadline
+from ..transport.deadlines import ReadInterrupted, ReplyDeadline, ReplyTimeout, current_deadline
 from .background import background
 from .dialling import dial, masked_url
 from .nonblocking import NonBlockingSocket
@@ -205,7 +205,7 @@ class SocketConnection(ConnectionExtras):
         try:
             if not self.closed:
                 self.perform(self.protocol.close(), timeout)
-        except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
+        except ReadInterrupted:  # the reply cannot be parsed now, but end of file also confirms
             if self._wire.finish(timeout):
                 self.protocol.end(None, arrived=True)
         except (OSError, exceptions.AMQPError):
@@ -427,7 +427,7 @@ class SocketConnection(ConnectionExtras):
         """
         with self.guard:
             if self._reading:
-                raise _Interrupted(
+                raise ReadInterrupted(
                     "a signal handler cannot wait for a reply while it has interrupted a "
                     "read on the same connection; its request is still sent. Set a flag in "
                     "the handler, and make the call afterwards"
@@ -637,7 +637,3 @@ class SocketConnection(ConnectionExtras):
             self.protocol.end(error)
             if (on_events := self.on_events) is not None:
                 on_events()
-
-
-class _Interrupted(RuntimeError):
-    """Raised when a signal handler tries to wait during an interrupted read; see `_wait`."""

@@ -35,7 +35,7 @@ class OfflineChannel:
     unconfirmed = 0
     highest_tag = 0
     directory_id = ""
-    socket_channel = None
+    socket_channel = local_channel = None
 
     def __init__(self) -> None:
         self.publish_tracker = PublishTracker()

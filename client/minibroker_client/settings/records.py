@@ -97,7 +97,8 @@ ONE_ROUND = RetrySettings(max_retries=0)
 class Settings:
     """The options that the client itself implements. A transport reads its own from `Address`."""
 
-    confirm_publish: bool
+    confirm_publish: bool | None
+    """`None` by default: a publish does not wait for its confirm, but no failure is silent."""
     confirm_window: int
     """The number of publishes per channel that may be unconfirmed. 0 waits for each."""
     recover: bool
@@ -116,8 +117,11 @@ class Settings:
         shared = SHARED_DIRECTORY
         if "max_retries" in options:  # `None` removes the default limit
             shared = replace(shared, max_retries=None)
+        confirm = options.get("confirm_publish")
+        if confirm is None and options.get("confirm_window") and not options.get("buffer"):
+            confirm = True
         return cls(
-            confirm_publish=bool(options.get("confirm_publish")),
+            confirm_publish=None if confirm is None else bool(confirm),
             confirm_window=int(options.get("confirm_window") or 0),
             recover=bool(options.get("recover", shared_directory)),
             buffer=True if options.get("buffer") == {} else options.get("buffer") or False,

@@ -16,6 +16,10 @@ class ReplyTimeout(TimeoutError):
     """A `ReplyDeadline` expired. The broker still executes the request when it resumes."""
 
 
+class ReadInterrupted(RuntimeError):
+    """A signal handler cannot wait for a reply, because it has interrupted a read of the socket."""
+
+
 class ReplyDeadline:
     """A context in which a blocking socket connection waits at most `timeout` seconds for replies.
 

@@ -1,8 +1,8 @@
 """Publishes in flight, each of which ends as confirmed, nacked, returned or lost.
 
 Every built-in transport channel records its sequence numbers and confirms in a `PublishTracker`.
-The code that publishes on the channel uses the same tracker to match returned messages and to count
-the publishes that were lost. A publish needs an object of its own only if it is mandatory.
+The code that publishes on the channel uses the same tracker to match returned messages. A
+publish needs an object of its own only if it is mandatory.
 
 The outbox, the bridge and `minibroker replay` each keep their own order of publishes, but all use
 `can_detect_unroutable` before a publish and `outcome_of` after it.
@@ -10,16 +10,17 @@ The outbox, the bridge and `minibroker replay` each keep their own order of publ
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import IntEnum
 from threading import RLock
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias, cast
 
 from minibroker.wire.amqp.spec import ExchangeDeclare
 from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
 
-from ..exceptions import AccessRefused, MessageNacked, RecoverableConnectionError
+from ..exceptions import AccessRefused, MessageNacked
 from .base import Capabilities, PropertyValues, Returned
 
 Waiter: TypeAlias = Callable[[bool], None]
@@ -42,6 +43,27 @@ Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "forbidden", "re
 | refused | the message itself is the problem | fails again |
 | unknown | there is no confirm, or none yet | may duplicate it |
 """
+
+
+class _Mandatory(IntEnum):
+    BY_DEFAULT = 1
+
+
+BY_DEFAULT = cast("bool", _Mandatory.BY_DEFAULT)
+"""The true value of `mandatory` that tells a backend that the application has not asked for it.
+
+The backend may then store the message for a Kombu program's queue instead of returning it.
+"""
+
+
+def is_explicit(mandatory: bool) -> bool:
+    """Return whether the application has asked a backend to return an unroutable message."""
+    return mandatory and mandatory is not BY_DEFAULT
+
+
+def default_mandatory(capabilities: Capabilities) -> bool:
+    """Return the value of `mandatory` for a message that is addressed to a named queue."""
+    return capabilities.returns and (BY_DEFAULT if capabilities._is_backend else True)
 
 
 def can_detect_unroutable(
@@ -87,7 +109,19 @@ def outcome_of(answer: bool | Exception | None, is_returned: bool) -> Outcome:
 
 
 @dataclass(slots=True, eq=False)
-class MandatoryPublishes:
+class MandatoryPublish:
+    """A mandatory publish whose outcome a caller is waiting for."""
+
+    exchange: str
+    routing_key: str
+    body: bytes
+    properties: PropertyValues
+    group: _Identical | None = None
+    """Set by the next return on the channel, because hashing a body is slow."""
+
+
+@dataclass(slots=True, eq=False)
+class _Identical:
     """Identical mandatory publishes whose outcomes callers are waiting for. Usually there is one.
 
     They share their returns, and each takes one when its confirm arrives. Assigning a return any
@@ -113,26 +147,24 @@ class PublishTracker:
     """
 
     __slots__ = (
-        "_mandatory", "_max_reasons", "_may_return_unawaited", "_nacked", "_reasons",
-        "_returns_lock", "_threshold_waiters", "_waiting", "last", "lost", "outstanding",
-        "unawaited_returns",
+        "_mandatory", "_max_reasons", "_may_return_unawaited", "_reasons", "_returns_lock",
+        "_threshold_waiters", "_unindexed", "_waiting", "last", "nacked", "outstanding",
     )  # fmt: skip
 
     def __init__(self, max_reasons: int = MAX_REASONS) -> None:
         self.outstanding: dict[int, None] = {}
         """The unconfirmed sequence numbers, in ascending order."""
-        self._nacked: set[int] = set()
+        self.nacked: set[int] = set()
+        """The nacked sequence numbers that no caller has taken yet."""
         self._reasons: OrderedDict[int, tuple[str | AccessRefused, bool]] = OrderedDict()
         self._max_reasons = max_reasons
         self._waiting: dict[int, Waiter] = {}
         self._threshold_waiters: list[tuple[int, Waiter]] = []
         self.last = 0
         """The sequence number of the latest publish."""
-        self.lost = 0
-        """The number of publishes lost with earlier transport channels, and not yet reported."""
-        self.unawaited_returns: deque[Returned] = deque()
-        """Returned messages that no caller was waiting for, and that are not yet reported."""
-        self._mandatory: dict[Content, dict[Variant, MandatoryPublishes]] = {}
+        self._unindexed: dict[MandatoryPublish, None] = {}
+        """The mandatory publishes that have begun since the last return, which is usually all."""
+        self._mandatory: dict[Content, dict[Variant, _Identical]] = {}
         self._may_return_unawaited = False
         """Whether the channel has had a mandatory publish that is not in `_mandatory`."""
         self._returns_lock = RLock()
@@ -157,11 +189,11 @@ class PublishTracker:
         reason, _ = self._reasons.get(number, ("", False))
         return str(reason)
 
-    def take_over(self, previous: PublishTracker, lost: int) -> None:
-        """Inherit the unreported outcomes of a replaced channel, which lost `lost` publishes."""
-        self.lost = previous.lost + lost
-        self.unawaited_returns = previous.unawaited_returns
-        self._may_return_unawaited = previous._may_return_unawaited or bool(previous._mandatory)
+    def take_over(self, previous: PublishTracker) -> None:
+        """Expect the late returns of a channel that this one replaces."""
+        self._may_return_unawaited = previous._may_return_unawaited or bool(
+            previous._mandatory or previous._unindexed
+        )
 
     # -- Confirms
 
@@ -185,7 +217,7 @@ class PublishTracker:
         else:
             numbers = [number] if number in outstanding else []
         if not ok:  # first, as another thread may take the result once it is not outstanding
-            self._nacked.update(numbers)
+            self.nacked.update(numbers)
         for each in numbers:
             del outstanding[each]
         if self._waiting:
@@ -255,8 +287,8 @@ class PublishTracker:
 
     def take(self, number: int) -> bool:
         """Return `True` if a confirmed publish was acked. A nack is returned only once."""
-        nacked = number in self._nacked
-        self._nacked.discard(number)
+        nacked = number in self.nacked
+        self.nacked.discard(number)
         return not nacked
 
     def answer(self, number: int) -> bool | None:
@@ -265,7 +297,7 @@ class PublishTracker:
 
     def take_nacked(self) -> list[int]:
         """Return and clear the nacked sequence numbers, in ascending order."""
-        nacked, self._nacked = sorted(self._nacked), set()
+        nacked, self.nacked = sorted(self.nacked), set()
         return nacked
 
     # -- Returns. A `basic.return` has no sequence number, so it is matched by content. It always
@@ -273,17 +305,20 @@ class PublishTracker:
 
     def expect_return(
         self, exchange: str, routing_key: str, body: bytes, properties: PropertyValues
-    ) -> MandatoryPublishes:
+    ) -> MandatoryPublish:
         """Start tracking a mandatory publish. Call this before publishing, and `finish` after."""
-        content, variant = (exchange, routing_key, bytes(body)), _variant(properties)
-        with self._returns_lock:
-            variants = self._mandatory.setdefault(content, {})
-            expected = variants.get(variant)
-            if expected is None:
-                expected = MandatoryPublishes(content, variant, properties.headers or None, [])
-                variants[variant] = expected
-            expected.count += 1
+        expected = MandatoryPublish(exchange, routing_key, body, properties)
+        self._unindexed[expected] = None
         return expected
+
+    def _index(self, expected: MandatoryPublish) -> None:
+        if self._unindexed.pop(expected, True):  # it has just finished
+            return
+        content = expected.exchange, expected.routing_key, bytes(expected.body)
+        variant, headers = _variant(expected.properties), expected.properties.headers or None
+        variants = self._mandatory.setdefault(content, {})
+        expected.group = variants.setdefault(variant, _Identical(content, variant, headers, []))
+        expected.group.count += 1
 
     def expect_unawaited_return(self) -> None:
         """Record that a mandatory message is published without `expect_return`."""
@@ -294,55 +329,44 @@ class PublishTracker:
         message = returned.message
         content = message.exchange, message.routing_key, bytes(message.body)
         with self._returns_lock:
+            for each in list(self._unindexed):
+                self._index(each)
             variants = self._mandatory.get(content) or self._only_candidates()
             expected = _best_match(variants, message.properties)
             if expected is not None:
                 expected.returns.append(returned)
         return expected is not None
 
-    def _only_candidates(self) -> dict[Variant, MandatoryPublishes]:
+    def _only_candidates(self) -> dict[Variant, _Identical]:
         """Return the only publishes that can have been returned, if a transport altered them."""
         if self._may_return_unawaited or len(self._mandatory) != 1:
             return {}
         return next(iter(self._mandatory.values()))
 
-    def finish(self, expected: MandatoryPublishes, confirmed: bool = True) -> Returned | None:
+    def finish(self, expected: MandatoryPublish, confirmed: bool = True) -> Returned | None:
         """Stop tracking a mandatory publish, and return its returned message, if any.
 
         Pass `confirmed=False` if the caller stopped waiting early, so a return may still follow.
         """
+        returned = (
+            self._leave_group(expected, confirmed) if self._unindexed.pop(expected, True) else None
+        )
+        if not (confirmed or returned):
+            self._may_return_unawaited = True
+        return returned
+
+    def _leave_group(self, expected: MandatoryPublish, confirmed: bool) -> Returned | None:
         with self._returns_lock:
-            expected.count -= 1
-            if not expected.count:
-                variants = self._mandatory[expected.content]
-                del variants[expected.variant]
+            if (group := expected.group) is None:  # a signal handler has interrupted `_index`
+                return None
+            group.count -= 1
+            if not group.count:
+                variants = self._mandatory[group.content]
+                del variants[group.variant]
                 if not variants:
-                    del self._mandatory[expected.content]
-            if len(expected.returns) > (0 if confirmed else expected.count):
-                return expected.returns.pop()
-            self._may_return_unawaited |= not confirmed
-        return None
-
-    # -- Reporting to the application
-
-    def take_unawaited_return(self) -> Returned | None:
-        """Remove and return the oldest of `unawaited_returns`, if there is one."""
-        try:
-            return self.unawaited_returns.popleft()
-        except IndexError:
-            return None
-
-    def raise_if_lost(self) -> None:
-        """Raise `RecoverableConnectionError` once if earlier transport channels lost publishes."""
-        lost, self.lost = self.lost, 0
-        if lost:
-            raise RecoverableConnectionError(
-                f"{lost} messages were not confirmed when an error closed the channel"
-            )
-
-    def forget_lost(self) -> None:
-        """Drop the count of lost publishes, because their publishers have received an error."""
-        self.lost = 0
+                    del self._mandatory[group.content]
+            has_return = len(group.returns) > (0 if confirmed else group.count)
+            return group.returns.pop() if has_return else None
 
 
 def _variant(properties: PropertyValues) -> Variant:
@@ -350,8 +374,8 @@ def _variant(properties: PropertyValues) -> Variant:
 
 
 def _best_match(
-    variants: dict[Variant, MandatoryPublishes], properties: PropertyValues
-) -> MandatoryPublishes | None:
+    variants: dict[Variant, _Identical], properties: PropertyValues
+) -> _Identical | None:
     """Choose among publishes with equal content: by message ID, then by headers, then by age.
 
     Headers can decide the route, but the broker may alter them, so they need not match.

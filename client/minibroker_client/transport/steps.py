@@ -172,6 +172,29 @@ class SocketChannel(Protocol):
         """The reason why the broker is blocking the connection's publishers, if it is."""
         ...
 
+    @property
+    def returns_rejected(self) -> bool:
+        """Whether a refused message is back when `publish` returns, as on a shared directory.
+
+        A rejected message then has the reply code 406.
+        """
+        ...
+
+    def select_background_confirms(self) -> None:
+        """Enter confirm mode without a round trip. `publish` then leaves reading to its caller."""
+
+    def read_confirms(self, dispatch: bool = True) -> bool:
+        """Read what has arrived, and return whether any returned message awaits its dispatch."""
+        ...
+
+    def confirm_earlier(self, timeout: float | None) -> bool:
+        """With `returns_rejected`, wait until the earlier publishes are on disk."""
+        ...
+
+    def take_close_reason(self) -> Exception | None:
+        """Return the error that has ended the channel. No call on the channel raises it again."""
+        ...
+
     def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Block until the broker accepts publishes, or raise `PublisherBlocked` after `timeout`.
 

@@ -125,7 +125,7 @@ def test_a_full_consumer_still_gets_replies_and_can_be_cancelled(run: Run) -> No
             await wait_for_full_buffer(messages)
             channel = await connection.channel()
             async for message in messages:
-                await channel.publish("", "other", b"done")
+                await channel.publish("", "other", b"done", mandatory=False)
                 message.ack()
                 break
         assert (await channel.declare_queue("q")).name == "q"

@@ -208,7 +208,7 @@ def test_an_error_during_channel_recovery_does_not_close_it_permanently(
             with pytest.raises(NotFound):
                 await first.publish("missing", "", b"")
             await connection._available()
-            await first.publish("", "q", b"")
+            await first.publish("amq.direct", "q", b"")
 
     run_async(test)
 

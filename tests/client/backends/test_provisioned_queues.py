@@ -54,7 +54,9 @@ def test_a_worker_replies_to_a_queue_that_its_process_has_not_declared(account, 
 def test_an_unroutable_publish_logs_a_warning(account, caplog, exchange):
     url, options = account
     with Connection(url, transport_options=options) as connection:
-        connection.Producer().publish("job", exchange=exchange, routing_key="unknown")
+        connection.Producer().publish(
+            "job", exchange=exchange, routing_key="unknown", mandatory=False
+        )
     assert "with routing key 'unknown': no queue matches" in caplog.text
 
 

@@ -28,7 +28,7 @@ def backend(request):
 
 
 def sweep(backend):
-    backend.connect().Producer().publish("anything", routing_key="nowhere")
+    backend.connect().Producer().publish("anything", routing_key="nowhere", mandatory=False)
 
 
 def test_an_auto_delete_queue_ends_with_the_last_consumer_of_any_connection(backend):

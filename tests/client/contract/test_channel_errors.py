@@ -16,7 +16,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.lifecycle.channel import ChannelState
 
-from .clients import acking
+from .clients import BlockingChannel, acking
 
 
 @pytest.fixture
@@ -61,6 +61,9 @@ def test_a_publish_error_is_reported_once_and_later_messages_arrive(client, chan
             channel.declare_queue("q", passive=True)
         except NotFound as error:
             raised.append(error)
+            if isinstance(channel, BlockingChannel) and not error.failed_messages:
+                with pytest.raises(NotFound, match="1 to exchange 'nowhere'"):
+                    channel.wait_for_confirms()  # the declaration's error did not name the message
     assert raised.pop().method == "basic.publish"
     assert not raised
     assert channel.declare_queue("q", passive=True).message_count == 2

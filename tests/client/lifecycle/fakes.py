@@ -103,9 +103,6 @@ class FakeFacade:
     def _discard_transport(self, channel):
         channel.close()
 
-    def _count_lost_publishes(self):
-        return self.lifecycle.transport.unconfirmed
-
     def _on_state_change(self):
         pass
 

@@ -9,7 +9,6 @@ from unittest import mock
 import pytest
 
 from minibroker.wire.amqp import spec
-from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle.channel import ChannelEvent, ChannelState
 from minibroker_client.lifecycle.connection import ConnectionLifecycle
 from minibroker_client.lifecycle.policy import ASYNCIO, BLOCKING
@@ -158,17 +157,6 @@ def test_a_consumer_that_is_cancelled_during_a_restoration_is_not_left_running(p
     with mock.patch.object(FakeChannel, "call", side_effect=lambda _: channel.cancel(cancelled)):
         run(connection.establish(FakeConnection(), 0))
     assert channel.transport.consumers == set(channel.consumers.active) == {"a", "b"} - {cancelled}
-
-
-def test_lost_publishes_add_up_across_transport_channels(policy):
-    connection = connected(policy)
-    channel = open_channel(connection, confirming=True)
-    for unconfirmed in (2, 3):
-        channel.transport.unconfirmed = unconfirmed
-        channel.transport.fail()
-        run(channel.reopen(connection.transport))
-    with pytest.raises(RecoverableConnectionError, match="5 messages"):
-        channel.publishes.raise_if_lost()
 
 
 def close(channel):

@@ -12,7 +12,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.transport.base import Returned
 from minibroker_client.transport.publishes import PublishTracker
 
@@ -203,7 +202,7 @@ def test_a_late_return_is_not_assigned_to_another_message(earlier, is_replaced):
         tracker.expect_unawaited_return()
     if is_replaced:
         previous, tracker = tracker, PublishTracker()
-        tracker.take_over(previous, 0)
+        tracker.take_over(previous)
     publish = expect(tracker)
     assert not tracker.record_return(returned(b"earlier"))
     assert tracker.finish(publish) is None
@@ -242,24 +241,6 @@ def test_a_return_with_an_altered_body_is_not_guessed_among_several_publishes():
 # -- Replaced channels
 
 
-def test_lost_publishes_and_unawaited_returns_are_reported_once_after_a_replacement():
-    first, second, third, message = *(PublishTracker() for _ in range(3)), returned()
-    first.unawaited_returns.append(message)
-    second.take_over(first, 2)
-    third.take_over(second, 1)
-    with pytest.raises(RecoverableConnectionError, match="3 messages were not confirmed"):
-        third.raise_if_lost()
-    third.raise_if_lost()
-    assert [third.take_unawaited_return(), third.take_unawaited_return()] == [message, None]
-
-
-def test_forgotten_losses_are_not_reported():
-    tracker = PublishTracker()
-    tracker.take_over(PublishTracker(), 2)
-    tracker.forget_lost()
-    tracker.raise_if_lost()
-
-
 # -- Cost
 
 
@@ -279,6 +260,8 @@ def test_the_cost_of_a_publish_does_not_grow_with_the_number_in_flight(differing
 
         publishes = {number: publish(number) for number in range(1, in_flight + 1)}
         number = 1 if multiple else in_flight
+        tracker.expect_unawaited_return()
+        tracker.record_return(returned(b"other"))  # a return indexes each publish once
 
         def publish_one_and_end_one():
             publish(in_flight + 1)

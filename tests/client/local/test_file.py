@@ -141,3 +141,25 @@ def test_waiting_for_a_confirm_times_out_while_fsync_stalls(tmp_path, monkeypatc
             disk_responds.set()
         publish_and_wait(60)
         assert connection.default_channel.queue_declare("q", passive=True).message_count == 4
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("query", ["", "?shared=true"], ids=["in process", "shared"])
+def test_by_default_only_wait_for_confirms_waits_for_the_disk(tmp_path, monkeypatch, query):
+    disk_responds = threading.Event()
+    with Broker(data=tmp_path) as broker:
+        broker.share()
+        with Connection(tmp_path.as_uri() + query if query else broker) as connection:
+            queue = connection.SimpleQueue("q")
+            connection.wait_for_confirms()
+            sync = (os, "fsync") if WINDOWS else (filesystem, "_sync_data")
+            monkeypatch.setattr(*sync, lambda _: disk_responds.wait(10))
+            try:
+                queue.put("body")
+                with pytest.raises(TimeoutError):
+                    connection.wait_for_confirms(timeout=0.05)
+            finally:
+                disk_responds.set()
+            connection.wait_for_confirms(timeout=60)
+            with pytest.raises(TimeoutError):  # no event of the wait is left
+                connection.drain_events(timeout=0)

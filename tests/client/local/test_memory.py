@@ -186,9 +186,8 @@ def test_a_confirm_read_by_another_thread_wakes_its_waiter(
     connection = connect(broker)
     channel = open_channel(connection)
     channel.call(ConfirmSelect())
-    channel.call(QueueDeclare("q"))
     number = channel.publish("", "q", b"1", channel.properties({}), mandatory=True)
-    read: Any = connection.inner.delivery_queue.popleft()
+    read: Any = connection.inner.delivery_queue.pop()  # it follows the return
     answers: list[bool] = []
     waiting = threading.Thread(
         target=lambda: answers.append(channel.confirmed(number)), daemon=True
@@ -262,7 +261,8 @@ def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
         answered(event)
 
     monkeypatch.setattr(channel, "on_confirm", drained_meanwhile)
-    number = channel.publish("", "mine", b"1", channel.properties({}), mandatory=True)
+    channel.publish("", "mine", b"1", channel.properties({}))
+    number = channel.publish("", "nobody", b"", channel.properties({}), mandatory=True)
     assert channel.confirmed(number)
     connection.drain(0)
     assert received == [b"1", b"2"]

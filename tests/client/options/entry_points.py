@@ -66,7 +66,7 @@ def producer_in_outage(run, connection):
     channel = connection.channel()
     channel.confirm_select()  # an unconfirmed publish may not notice the loss
     run.begin_outage()
-    return connection.Producer(channel)
+    return connection.Producer(channel, "amq.direct")
 
 
 def publish(run, connection):

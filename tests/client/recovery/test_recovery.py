@@ -305,7 +305,7 @@ def test_a_lost_connection_that_has_all_its_confirms_has_nothing_to_wait_for(
     proxy: Proxy, scheme: str
 ) -> None:
     with Connection(proxy.url(scheme), transport_options={"confirm_publish": True}) as connection:
-        connection.default_channel.publish("", "q", b"x")
+        connection.default_channel.publish("amq.direct", "q", b"x")
         proxy.cut()
         with pytest.raises(connection.recoverable_connection_errors):
             connection.drain_events()

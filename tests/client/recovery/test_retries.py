@@ -241,6 +241,6 @@ def test_jitter_randomizes_part_of_each_delay() -> None:
 def test_a_publish_may_be_retried_with_jitter() -> None:
     with Connection("memory://") as connection:
         policy = {"max_retries": 1, "jitter": 0.5}
-        connection.Producer().publish("x", routing_key="nowhere", retry=True, retry_policy=policy)
+        connection.Producer().publish("x", exchange="amq.direct", retry=True, retry_policy=policy)
         with pytest.raises(ValueError, match="jitter"):
             connection.ensure(None, print, jitter=-1)

@@ -209,10 +209,10 @@ def test_without_retry_the_first_publish_after_a_restart_raises(
 
 
 @pytest.mark.integration
-def test_closing_warns_about_data_that_may_not_have_arrived(
+def test_fire_and_forget_warns_about_data_that_may_not_have_arrived(
     restarting: RestartableServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    connection = Connection(restarting.url)
+    connection = Connection(restarting.url, transport_options={"confirm_publish": False})
     producer = connection.Producer()
     producer.publish(0, routing_key="q", declare=[Queue("q")])
     for number in range(4):
@@ -222,7 +222,7 @@ def test_closing_warns_about_data_that_may_not_have_arrived(
     [record] = [each for each in caplog.records if each.name.startswith("minibroker_client")]
     assert "messages: 5" in record.getMessage()
     assert str(restarting.port) in record.getMessage()
-    assert "confirm_publish" in record.getMessage()
+    assert "without confirms" in record.getMessage()
 
 
 def test_a_clean_close_logs_nothing(

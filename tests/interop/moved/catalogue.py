@@ -35,6 +35,11 @@ USES_INTERNALS = {
         "reads a private consumer attribute and closes py-amqp's internal socket"
     ),
 }
+DROPS_A_MESSAGE = {
+    "test_PyAMQPConnectionPool::test_publish_confirm_does_not_block": (
+        "publishes to the name of a queue that does not exist, which raises here"
+    )
+}
 REDIS_PY = {
     "test_RedisBasicFunctionality::test_failed_connection__ConnectionError": (
         "reads the error classes from Kombu's own Redis transport"
@@ -51,7 +56,7 @@ PRIORITY_ORDER = {
     for options in ("None", "connection1")
 }  # fmt: skip
 
-AMQP = Run("amqp", "test_py_amqp", 49, expected_failures=USES_INTERNALS)
+AMQP = Run("amqp", "test_py_amqp", 48, expected_failures=USES_INTERNALS | DROPS_A_MESSAGE)
 OTHER_TRANSPORTS = (
     Run("memory", "test_common_part", 29),
     Run("file", "test_common_part", 29),

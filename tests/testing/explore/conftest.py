@@ -56,7 +56,8 @@ def start(broker, broker_consumer):
 
 @pytest.fixture
 def put(broker_connection):
-    return lambda body, queue="orders": broker_connection.Producer().publish(body, queue)
+    producer = broker_connection.Producer()
+    return lambda body, queue="orders": producer.publish(body, queue, mandatory=False)
 
 """
 

@@ -76,7 +76,7 @@ def amqp_client(broker):
 def own_client(broker):
     connection = Connection(broker.url)
     producer = connection.Producer()
-    return connection, lambda key: producer.publish(b"1", routing_key=key)
+    return connection, lambda key: producer.publish(b"1", routing_key=key, mandatory=False)
 
 
 @pytest.mark.parametrize("client", [pika_client, amqp_client, own_client])

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.errors import MiniBrokerError
-from minibroker.model.channel import SERVER_NAMED_PREFIX, Channel
+from minibroker.model.channel import Channel
 from minibroker.model.events import Confirmed
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
@@ -22,6 +22,7 @@ from ...local.model_connection import ModelConnection
 from ...remote.driver import HidesQueues
 from ...settings.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Listener
+from ...transport.publishes import is_explicit
 from .connection import BackendConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .fetch_scheduler import MIN_POLL_INTERVAL
@@ -31,7 +32,6 @@ NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published
 NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
 PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
 """The exchange, routing key, body, properties and `mandatory` flag of a publish."""
-MAX_UNDECLARED_WARNINGS = 100
 
 
 class LastTimedPublish(threading.local):
@@ -59,8 +59,13 @@ class PublishingChannel(MemoryChannel):
         inner._update_fast_path()
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
+        self._misses_deletions = self._polls_topology and not features.reports_deleted_queues
         self._timed_calls = timed_calls
         self._last_timed = LastTimedPublish()
+
+    @property
+    def local_channel(self) -> None:
+        """`None`, because the queues are in the backend."""
 
     def refresh_topology(self, method: str) -> None:
         """Load topology changes from the backend. `method` is the AMQP method named in errors."""
@@ -123,7 +128,9 @@ class PublishingChannel(MemoryChannel):
         if self.backend.lifetime.is_check_due():
             self.call_model("basic.publish", self.backend.lifetime.remove_abandoned_queues)
         if self._polls_topology:
-            self.call_model("basic.publish", self.backend.topology.refresh)
+            self.call_model(
+                "basic.publish", self.backend.topology.refresh, self._must_check_queues(mandatory)
+            )
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
             return None
@@ -133,12 +140,14 @@ class PublishingChannel(MemoryChannel):
             names = self.call_model("basic.publish", kombu.prepare_publish, message, mandatory)
         elif not self.backend.topology.routes(message):
             self.refresh_topology("basic.publish")
-            if not (mandatory or self.inner.closed):
-                self._warn_if_undeclared(message)
         if key and not (exchange or names) and self._may_be_forbidden(key):
             # Instead of confirming the message as unroutable, let `put` nack it with the reason.
-            return [key] if self.inner._confirm_mode and not mandatory else names
+            return [key] if self.inner._confirm_mode and not is_explicit(mandatory) else names
         return names
+
+    def _must_check_queues(self, mandatory: bool) -> bool:
+        """Return whether a batch begins with a message that a deleted queue would drop silently."""
+        return mandatory and self._misses_deletions and not self.backend.writes.puts
 
     def _may_be_forbidden(self, queue: str) -> bool:
         """Return whether the backend may have hidden a queue because access to it is denied."""
@@ -150,20 +159,6 @@ class PublishingChannel(MemoryChannel):
         ):
             return False
         return bool(self.call_model("basic.publish", backend.calls.call, driver.may_hide_queues))
-
-    def _warn_if_undeclared(self, message: Message) -> None:
-        """Warn about a message for a missing queue, which Kombu would have stored by its name."""
-        queue, properties = message.routing_key, message.properties
-        # A reply queue normally ends with its caller.
-        is_reply = queue.startswith(SERVER_NAMED_PREFIX) or (
-            properties.correlation_id is not None and not properties.reply_to
-        )
-        if queue and not (message.exchange or is_reply or self.backend.topology.routes(message)):
-            self.backend.calls.warn_once(
-                f"dropped a message for queue {queue!r}, which is not declared. Declare it before "
-                f"publishing, for example with declare=[Queue({queue!r})]",
-                MAX_UNDECLARED_WARNINGS,
-            )
 
     def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
@@ -211,11 +206,12 @@ class PublishingChannel(MemoryChannel):
         number of a message that was published.
         """
         backend = self.backend
-        exchange, key, body, properties, _ = message
+        exchange, key, body, properties, mandatory = message
         with deadline.holding(backend.lock):
             needs_backend = (
                 len(backend.writes.puts) >= self._batch
                 or (self._polls_topology and backend.topology.is_stale())
+                or self._must_check_queues(mandatory)
                 or backend.lifetime.is_check_due()
                 or (backend.kombu.is_active and bool(exchange))
                 or not backend.topology.routes(Message(exchange, key, properties, body))

@@ -114,7 +114,8 @@ class AMQPChannel(ProtocolChannel):
         if type(body) is not bytes:
             body = body_bytes(body)
         shell = connection.shell
-        shell.read_available()
+        if not self.has_background_confirms:
+            shell.read_available()
         if connection.blocked is not None and not connection.admits_caller():
             self.before_publish(timeout)
         if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.wire.amqp import spec
@@ -27,7 +27,7 @@ from ...transport.base import (
     TransportChannel,
     name_of,
 )
-from ...transport.deadlines import ReplyTimeout
+from ...transport.deadlines import ReplyDeadline, ReplyTimeout
 from ...transport.method_fields import validate_fields
 from ...transport.property_records import make_record, to_field_table
 from ...transport.publishes import PublishTracker, Waiter
@@ -57,6 +57,7 @@ class ProtocolChannel:
     """
     ack: Callable[..., None]
     """Acks a delivery; see `TransportChannel`. `drain` or the next call raises a broker error."""
+    local_channel = None
 
     def __init__(self, connection: ProtocolConnection, number: int, listener: Listener) -> None:
         self.connection = connection
@@ -81,6 +82,9 @@ class ProtocolChannel:
         self.consumers: dict[str, Subscription] = {}
         self.publish_tracker = PublishTracker()
         self.confirming = False
+        self.has_background_confirms = False
+        """Whether the client, and not the application, has selected confirm mode."""
+        self._close_reason: Exception | None = None
         self.tag_offset = 0
         """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
         previous channel's, so that a late ack cannot settle a different message.
@@ -123,6 +127,11 @@ class ProtocolChannel:
         return self.connection.blocked
 
     @property
+    def returns_rejected(self) -> bool:
+        """Whether a refused message is back when `publish` returns. See `SocketChannel`."""
+        return self.connection.returns_rejected
+
+    @property
     def unconfirmed(self) -> int:
         """The number of publishes that the broker has not confirmed yet."""
         return len(self.publish_tracker.outstanding)
@@ -145,6 +154,8 @@ class ProtocolChannel:
         """
         if type(method) is spec.BasicQos:
             return self._wait_until_deadline(self.request(method))
+        if type(method) is spec.ConfirmSelect:
+            self.has_background_confirms = False
         return self.connection.shell.perform(self.request(method))
 
     def _wait_until_deadline(self, pending: PendingAnswer) -> Any:
@@ -166,6 +177,7 @@ class ProtocolChannel:
         with self.connection.guard:
             if self.closed:
                 raise self._closed_error()
+            pending.last_publish = self.publish_tracker.last
             self.connection.put(data, pending, self.waiting)
         return pending
 
@@ -191,6 +203,37 @@ class ProtocolChannel:
         record = make_record(values)
         self.encode(record)
         return record
+
+    def select_background_confirms(self) -> None:
+        """Enter confirm mode without a round trip. See `SocketChannel`."""
+        with self.connection.guard:
+            if not self.confirming:
+                self.request(spec.ConfirmSelect()).abandoned = True
+                self.confirming = self.has_background_confirms = True
+
+    def read_confirms(self, dispatch: bool = True) -> bool:
+        """Read what has arrived. See `SocketChannel`."""
+        connection = self.connection
+        connection.shell.read_available()
+        if dispatch and connection.urgent:
+            connection.shell.perform(answered("basic.return"))
+        return bool(connection.urgent)
+
+    def confirm_earlier(self, timeout: float | None) -> bool:
+        """Wait for the disk by committing an empty transaction. See `SocketChannel`."""
+        other = cast("ProtocolChannel", self.connection.channel(Listener()))  # only if blocking
+        try:
+            other.request(spec.TxSelect()).abandoned = True
+            self.connection.shell.perform(other.request(spec.TxCommit()), timeout)
+        finally:
+            with ReplyDeadline(timeout):
+                other.close()
+        return True
+
+    def take_close_reason(self) -> Exception | None:
+        """Return the error that has ended the channel. See `SocketChannel`."""
+        self.error = None
+        return self._close_reason or self.connection.reason
 
     def before_publish(self, timeout: float | None) -> None:
         """Wait until the broker unblocks the connection. Raises `PublisherBlocked` on timeout."""
@@ -638,6 +681,9 @@ class ProtocolChannel:
     def _closed_by_broker(self, error: Exception) -> None:
         """Handle the broker's `channel.close`: fail a waiting call, or else the next call."""
         del self.connection.channels[self.number]
+        self._close_reason = error
+        if self.has_background_confirms:
+            self._confirm_before_failed_request(error)
         self.closed = True
         self._discard_prefetched()
         if not self.fail_all(error):
@@ -645,6 +691,17 @@ class ProtocolChannel:
         if self.error is not None or self.listener.closed is not None:
             self.connection.inbox.append(partial(self._notify_closed, error))
         self.listener.ended()
+
+    def _confirm_before_failed_request(self, error: Exception) -> None:
+        """Count the publishes ahead of a rejected request as accepted.
+
+        The broker has routed them, because it handles a channel's methods in order. It would have
+        confirmed them once they were on disk, but sends nothing more on a closed channel.
+        """
+        method = error.method if isinstance(error, exceptions.AMQPError) else ""
+        last = next((each.last_publish for each in self.waiting if each.method == method), 0)
+        if last:
+            self.publish_tracker.record_confirm(last, True, True)
 
     def fail_all(self, error: Exception) -> bool:
         """Fail all pending requests and confirm waits, and return whether one received `error`.

@@ -65,6 +65,8 @@ class ProtocolConnection(OutputBuffer):
         """
         self.directory_id = ""
         """The ID of the broker's data directory, if it reports one."""
+        self.returns_rejected = False
+        """Whether the broker returns a rejected message outside confirm mode, with code 406."""
         self.cancelled = 0
         """Number of consumers that this client has cancelled."""
         self._unblocking: list[PendingAnswer] = []
@@ -276,13 +278,9 @@ class ProtocolConnection(OutputBuffer):
             self.error = error
 
     def _warn_in_doubt(self) -> None:
-        in_doubt, options = self.in_doubt, self.address.options
-        if options.get("confirm_window") and not options.get("buffer"):
-            in_doubt += sum(channel.unconfirmed for channel in self.channels.values())
-        if in_doubt:
+        if self.in_doubt:
             logger.warning(
-                "the connection to %s ended, and messages published since the broker last "
-                "responded may have been lost (messages: %d). Set the transport option "
-                "confirm_publish to make publish wait until the broker has the message",
-                masked_url(self.address), in_doubt,
+                "the connection to %s ended, and messages that were published without confirms "
+                "since the broker last responded may have been lost (messages: %d)",
+                masked_url(self.address), self.in_doubt,
             )  # fmt: skip

@@ -109,7 +109,7 @@ class NativeChannel(ProtocolChannel):
 
     # -- Publishing
 
-    def publish(
+    def publish(  # noqa: C901 -- the hot path
         self,
         exchange: str,
         routing_key: str,
@@ -126,7 +126,9 @@ class NativeChannel(ProtocolChannel):
         if type(body) is not bytes:
             body = body_bytes(body)
         shell = connection.shell
-        shell.read_available()
+        in_background = self.has_background_confirms
+        if not in_background:
+            shell.read_available()
         if connection.blocked is not None and not self.is_exempt(properties):
             self.before_publish(timeout)
         if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
@@ -147,7 +149,7 @@ class NativeChannel(ProtocolChannel):
         if size >= BATCH:  # send it in PART frames, without copying
             parts = part_frames(self.number, body, connection.frame_max - FRAME_RESERVE)
             pieces = frame([PUBLISH, self.number, [route, size]]), *parts
-        elif not confirming:  # without confirms, it is sent immediately
+        elif in_background or not confirming:  # it is sent immediately
             pieces = (frame([PUBLISH, self.number, [route, body]]),)
             size = len(pieces[0])
         with connection.guard:
@@ -155,7 +157,7 @@ class NativeChannel(ProtocolChannel):
                 number = connection.add_publish(self, pieces, size, confirming)
             else:
                 number = connection.add_to_batch(self, route, body)
-            done = shell.push(confirming)
+            done = shell.push(confirming and not in_background)
         if not done:
             self.wait_until_sent(timeout, number)
         return number
@@ -445,14 +447,20 @@ class NativeConnection(ProtocolConnection):
             "heartbeat": ceil(beat),
             "credit": self._credit,
             "cluster_id": True,
+            "returns_rejected": self.asks_for_rejected(),
             "properties": client_properties(self.address),
         }
         self.put(frame([LOGIN, 0, fields]))
+
+    def asks_for_rejected(self) -> bool:
+        """Return whether the broker is to return the messages that a queue rejects."""
+        return False
 
     def _open(self, info: dict[str, Any]) -> None:
         """Handle OPEN: apply the negotiated limits and complete the handshake."""
         self.frame_max = info["frame_max"]
         self.max_properties_size = _max_properties_size(self.frame_max)
         self.heartbeat = info["heartbeat"]
+        self.returns_rejected = info.get("returns_rejected") is True
         self._reader.limit = max(2 * self.frame_max, self.frame_max + FRAME_RESERVE)
         self.opened.succeed(self)

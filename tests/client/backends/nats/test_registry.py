@@ -95,7 +95,7 @@ def test_users_with_narrow_permissions_keep_working(server: ConfiguredServer) ->
         declare(admin)
     for user in ("worker", "reader"):
         with connect(user) as driver:
-            declare(driver)
+            declare(driver, arguments={"x-message-ttl": 600_000})
             with pytest.raises(RegistryUnavailable, match="permissions violation"):
                 driver.registry.register(ONE, "", 60)
             driver.put([outgoing(b"expired")._replace(expires=1), outgoing(b"kept")])

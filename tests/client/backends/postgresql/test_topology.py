@@ -95,7 +95,7 @@ def test_a_publish_to_a_just_deleted_queue_leaves_no_row(connect, address):
     declared(publisher, "jobs")
     publisher.Producer().publish("before", routing_key="jobs")
     Queue("jobs")(connect().default_channel).delete()
-    publisher.Producer().publish("after", routing_key="jobs")
+    publisher.Producer().publish("after", routing_key="jobs", mandatory=False)
     assert run(address, "SELECT * FROM {schema}.messages") == []
 
 

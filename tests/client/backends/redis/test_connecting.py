@@ -133,10 +133,10 @@ def test_credentials_and_connect_timeout_are_passed_to_redis_py(
 @pytest.mark.parametrize(
     ("scheme", "ssl", "expected"),
     [
-        ("rediss", False, {"ssl": True}),
-        ("valkeys", False, {"ssl": True}),
+        ("rediss", False, {"ssl": True, "ssl_check_hostname": True}),
+        ("valkeys", False, {"ssl": True, "ssl_check_hostname": True}),
         ("valkey", False, {}),
-        ("redis", True, {"ssl": True}),
+        ("redis", True, {"ssl": True, "ssl_check_hostname": True}),
         (
             "rediss",
             {"ca_certs": __file__, "ssl_check_hostname": False},

@@ -126,7 +126,7 @@ def test_the_publisher_gets_an_error_and_its_consumer_continues(server: RedisSer
         queue.put("first")
         message = queue.get(timeout=10)
         with full(_client(server)):
-            with pytest.raises(exceptions.PreconditionFailed, match="Redis is full"):
+            with pytest.raises(exceptions.MessageNacked, match="Redis is full"):
                 connection.Producer(connection.channel()).publish("second", routing_key="q")
             message.ack()
 
@@ -153,7 +153,7 @@ def test_a_new_consumer_can_declare_and_dead_letter(server, kind):
         connection.SimpleQueue("q", queue_args=dying).get(timeout=TIMEOUT).reject()
         letters = [dead.get(timeout=TIMEOUT) for _ in range(2)]
         assert [each.payload for each in letters] == ["expired", "rejected"]
-        with pytest.raises(exceptions.PreconditionFailed, match="Redis is full"):
+        with pytest.raises(exceptions.MessageNacked, match="Redis is full"):
             dead.put("new", headers=letters[0].headers)
 
 

@@ -184,7 +184,7 @@ def test_a_missing_queue_still_makes_a_message_unroutable(url, options, create):
     options |= {"confirm_publish": True, "create": create}
     with Connection(url, transport_options=options) as connection:
         if create:
-            connection.Producer().publish("x", routing_key="q")
+            connection.Producer().publish("x", routing_key="q", mandatory=False)
         with pytest.raises(MessageReturned):
             connection.Producer().publish("x", routing_key="q", mandatory=True)
 

@@ -1,0 +1,290 @@
+"""With default settings, a publish that returns has arrived, or the program finds out."""
+
+from contextlib import suppress
+
+import pytest
+
+from minibroker_client import Queue
+from minibroker_client.exceptions import (
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+    PreconditionFailed,
+    RecoverableConnectionError,
+)
+
+from .clients import BlockingChannel, BlockingClient
+
+FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
+blocking_only = pytest.mark.parametrize("client", ["blocking"], indirect=True)
+
+
+@pytest.fixture
+def default(connection):
+    """Return a channel with the client's default settings, which has declared the queue `q`."""
+    channel = connection.channel(confirm=not isinstance(connection.client, BlockingClient))
+    channel.declare_queue("q", durable=True)
+    return channel
+
+
+def publish_and_close(connection, channel, *message, **options):
+    channel.publish(*message, **options)
+    connection.close()
+
+
+def bodies_of(error):
+    return [each.message.body for each in error.failed_messages]
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(
+    ("exchange", "key", "mandatory", "expected"),
+    [
+        pytest.param("shpo", "q", None, NotFound, id="missing exchange"),
+        pytest.param("", "odrers", None, MessageReturned, id="missing queue"),
+        pytest.param("amq.direct", "q", True, MessageReturned, id="mandatory"),
+    ],
+)
+def test_a_refusal_is_raised_by_the_publish_or_by_closing(
+    connection, default, exchange, key, mandatory, expected
+):
+    with pytest.raises(expected) as raised:
+        publish_and_close(connection, default, exchange, key, b"1", mandatory=mandatory)
+    if isinstance(default, BlockingChannel):
+        assert [each[:2] for each in raised.value.failed_messages] == [(exchange, key)]
+        assert bodies_of(raised.value) == [b"1"]
+
+
+@pytest.mark.core
+@pytest.mark.needs("length_limit")
+def test_a_full_queue_is_reported(connection, default, endpoint):
+    default.declare_queue("small", durable=True, arguments=FULL)
+    default.publish("", "small", b"1")
+    with pytest.raises(MessageNacked):
+        publish_and_close(connection, default, "", "small", b"2")
+    assert endpoint.take_all("small") == [b"1"]
+
+
+@pytest.mark.core
+@blocking_only
+def test_the_call_itself_raises_unless_the_broker_is_a_server(default, endpoint):
+    if endpoint.proxy is not None:
+        default.publish("", "odrers", b"1")
+    with pytest.raises(MessageReturned, match="there is no queue 'odrers'"):
+        default.wait_for_confirms() if endpoint.proxy else default.publish("", "odrers", b"1")
+    default.publish("", "q", b"2")  # the failure is reported once
+    default.wait_for_confirms()
+    assert endpoint.take_all("q") == [b"2"]
+
+
+@pytest.mark.core
+@blocking_only
+def test_each_message_around_a_channel_error_arrives_or_is_named(connection, default, endpoint):
+    named = []
+    for number, exchange in enumerate(["", "shpo", "", "", ""]):
+        try:
+            default.publish(exchange, "q", b"%d" % number)
+        except NotFound as error:
+            named += bodies_of(error)
+    try:
+        connection.close()
+    except NotFound as error:
+        named += bodies_of(error)
+    assert b"1" in named
+    assert len(set(named)) == len(named)
+    assert {*named, *endpoint.take_all("q")} == {b"0", b"1", b"2", b"3", b"4"}
+
+
+@pytest.mark.core
+def test_a_deleted_queue_that_the_program_has_described_is_declared_again(
+    connection, default, endpoint
+):
+    default.publish("", "q", b"0")
+    if isinstance(default, BlockingChannel):
+        default.wait_for_confirms()
+    endpoint.observer.delete_queue("q")
+    for body in (b"1", b"2", b"3"):
+        default.publish("", "q", body)
+    connection.close()
+    endpoint.observer.declare_queue("q", durable=True)  # Service Bus may only have purged it
+    assert endpoint.take_all("q") == [b"1", b"2", b"3"]
+
+
+@pytest.mark.core
+@blocking_only
+def test_put_declares_a_deleted_queue_and_its_binding_again(connection, endpoint):
+    simple = connection.real.SimpleQueue("jobs")
+    endpoint.observer.delete_queue("jobs")
+    simple.put(b"1")
+    simple.put(b"2")
+    connection.close()
+    assert endpoint.take_all("jobs") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("reason", ["auto-delete", "deleted here", "mandatory"])
+def test_some_queues_are_not_declared_again(connection, default, endpoint, reason):
+    if reason == "auto-delete" and endpoint.capabilities.lease:
+        pytest.skip("the example driver has no auto-delete queues")
+    default.declare_queue("gone", durable=True, auto_delete=reason == "auto-delete")
+    (default if reason == "deleted here" else endpoint.observer).delete_queue("gone")
+    mandatory = True if reason == "mandatory" else None
+    with pytest.raises(MessageReturned):
+        publish_and_close(connection, default, "", "gone", b"1", mandatory=mandatory)
+    assert not endpoint.has_queue("gone")
+
+
+@blocking_only
+def test_put_raises_for_a_missing_queue_that_it_may_not_declare(connection):
+    connection.real.channel().declare_exchange("jobs", durable=True)
+    queue = Queue("jobs", "jobs", "jobs", no_declare=True)
+    with pytest.raises(MessageReturned), connection.real:
+        connection.real.SimpleQueue(queue).put(b"1")
+
+
+@pytest.mark.core
+def test_replies_and_events_without_a_receiver_are_no_errors(connection, default):
+    default.publish("", "amq.gen-caller", b"reply")
+    default.publish("", "caller", b"reply", {"correlation_id": "7"})
+    default.publish("", "optional", b"1", mandatory=False)
+    default.publish("amq.topic", "order.new", b"event")
+    connection.close()
+
+
+def test_a_request_is_no_reply(connection, default):
+    request = {"correlation_id": "7", "reply_to": "q"}
+    with pytest.raises(MessageReturned):
+        publish_and_close(connection, default, "", "service", b"1", request)
+
+
+def test_a_return_callback_runs_even_if_the_program_only_publishes(connection, default):
+    returned = []
+    default.on_return(returned.append)
+    publish_and_close(connection, default, "", "odrers", b"1")
+    assert [each.routing_key for each in returned] == ["odrers"]
+
+
+@pytest.mark.needs("length_limit")
+def test_fire_and_forget_sheds_load_without_errors(client, endpoint):
+    options = {"confirm_publish": False} if isinstance(client, BlockingClient) else {}
+    connection = client.connect(endpoint, **options)
+    channel = connection.channel(confirm=False)
+    channel.declare_queue("small", durable=True, arguments=FULL)
+    for key in ("small", "small", "small", "odrers"):
+        channel.publish("", key, b"1")
+    assert channel.declare_queue("small", passive=True).message_count == 1
+    connection.close()
+
+
+@blocking_only
+def test_fire_and_forget_has_no_confirms_to_wait_for(client, endpoint):
+    connection = client.connect(endpoint, confirm_publish=False).real
+    connection.default_channel.publish("", "q", b"1")
+    with pytest.raises(ValueError, match="confirm_publish=False"):
+        connection.wait_for_confirms()
+
+
+@pytest.mark.needs("length_limit")
+@blocking_only
+@pytest.mark.parametrize("options", [{}, {"confirm_window": 100}], ids=["default", "window"])
+@pytest.mark.parametrize("end", ["wait", "batch", "channel", "connection", "pool"])
+def test_each_way_to_finish_reports_a_rejection(client, endpoint, options, end):
+    connection = client.connect(endpoint, **options).real
+    endpoint.observer.declare_queue("small", durable=True, arguments=FULL)
+    endpoint.fill("small", [b"1"])
+    with connection.Pool(1) as pool:
+        used = pool.acquire() if end == "pool" else connection
+        producer = used.Producer(routing_key="small")
+        finish = {
+            "wait": used.wait_for_confirms,
+            "batch": producer.batch().flush,
+            "channel": producer.channel.close,
+        }.get(end, used.release)
+        with pytest.raises(MessageNacked) as raised:  # noqa: PT012 -- either call may raise
+            producer.publish(b"2")
+            finish()
+        assert [(each.message.body, each.state) for each in raised.value.failed_messages] == [
+            (b"2", "rejected")
+        ]
+        used.release()
+        with pool.acquire() as next_user:
+            next_user.Producer().publish(b"3", "other", declare=[Queue("other")])
+
+
+@pytest.mark.core
+@blocking_only
+@pytest.mark.parametrize("end", ["publish", "wait", "close"])
+def test_retry_loses_nothing_with_the_connection(connection, default, endpoint, end):
+    publish, bodies = default.producer(routing_key="q"), [b"%d" % each for each in range(6)]
+    publish(bodies[0], retry=True)
+    default.wait_for_confirms()
+    if endpoint.proxy is not None:
+        endpoint.proxy.discarding = True
+    for body in bodies[1:5]:
+        publish(body, retry=True)
+    endpoint.proxy.cut_and_resume() if endpoint.proxy else endpoint.cut()
+    if end == "publish":
+        publish(bodies[5], retry=True)
+    if end == "wait" and endpoint.proxy is not None:
+        connection.real.wait_for_confirms(timeout=30)
+    else:
+        connection.close()
+    assert endpoint.take_all("q") == bodies[: 6 if end == "publish" else 5]
+
+
+@pytest.mark.needs("transactions")
+@blocking_only
+@pytest.mark.parametrize("holds", [False, True], ids=["no delivery", "held delivery"])
+def test_a_transaction_can_follow_a_publish(default, endpoint, holds):
+    default.publish("", "q", b"in")
+    message = default.get("q") if holds else None
+    default.tx_select()
+    message = message or default.get("q")
+    for end in (default.tx_rollback, default.tx_commit):
+        default.ack(message.delivery_tag)
+        default.publish("", "q", b"out")
+        assert endpoint.message_count("q") == 0
+        end()
+    default.close()
+    assert endpoint.take_all("q") == [b"out"]
+
+
+@pytest.mark.needs("transactions")
+@blocking_only
+def test_an_error_in_a_transaction_after_a_publish_requeues_its_deliveries(default, endpoint):
+    default.publish("", "q", b"in")
+    message = default.get("q")
+    default.tx_select()
+    message.ack()
+    with pytest.raises(NotFound):  # noqa: PT012 -- either call may raise
+        default.publish("", "q", b"lost")
+        default.publish("shpo", "q", b"lost")
+        default.tx_commit()
+    with suppress(PreconditionFailed, RecoverableConnectionError):
+        default.tx_rollback()
+    default.publish("", "q", b"out")
+    default.tx_commit()
+    assert endpoint.take_all("q") == [b"in", b"out"]
+
+
+@pytest.mark.needs("transactions")
+@blocking_only
+def test_a_commit_reports_a_missing_queue(default, endpoint):
+    default.tx_select()
+    default.publish("", "odrers", b"1")
+    default.publish("", "q", b"2")
+    with pytest.raises(MessageReturned):
+        default.tx_commit()
+    assert endpoint.take_all("q") == [b"2"]
+
+
+@blocking_only
+def test_a_rejected_request_does_not_fail_the_publishes_before_it(connection, default, endpoint):
+    for probe in (
+        lambda: default.get("other"),
+        lambda: default.declare_queue("other", passive=True),
+    ):
+        default.publish("", "q", b"1", {"delivery_mode": 2})
+        with pytest.raises(NotFound):
+            probe()
+    connection.close()
+    assert endpoint.take_all("q") == [b"1", b"1"]

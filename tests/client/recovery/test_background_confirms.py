@@ -1,0 +1,294 @@
+"""Publishing to a server with default settings, when the server or the network fails."""
+
+import gc
+import subprocess
+import sys
+import threading
+import weakref
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from minibroker_client import Connection, Queue
+from minibroker_client.blocking import closing, unconfirmed
+from minibroker_client.exceptions import (
+    ConnectionLost,
+    MessageReturned,
+    NotFound,
+    OperationalError,
+)
+from minibroker_client.network import socket_connection
+from minibroker_client.pools import ProducerPool
+
+from ...support.waiting import TIMEOUT, wait_until
+
+QUICK = {"interval_start": 0, "interval_step": 0.005, "interval_max": 0.02}
+
+
+@pytest.fixture
+def connection(proxy, scheme):
+    with Connection(proxy.url(scheme), transport_options=QUICK) as connection:
+        Queue("q")(connection).declare()
+        yield connection
+
+
+@pytest.fixture
+def publish(connection):
+    return connection.Producer(routing_key="q").publish
+
+
+@pytest.fixture
+def short_limits(monkeypatch):
+    monkeypatch.setattr(closing, "CONFIRM_TIMEOUT", 0.02)
+    monkeypatch.setattr(closing, "RESEND_TIMEOUT", 0.02)
+    monkeypatch.setattr(socket_connection, "CLOSE_TIMEOUT", 0.02)
+
+
+def failed(raised):
+    return [(each.message.payload, each.state) for each in raised.value.failed_messages]
+
+
+def stored(broker):
+    return [int(each.body) for each in broker.contents.peek("q", count=10_000).messages]
+
+
+def lose(connection, proxy):
+    """End the connection, and wait until the client has noticed."""
+    proxy.cut_and_resume()
+    wait_until(lambda: connection._engine.notice_loss() or not connection.connected)
+
+
+def test_the_next_publish_raises_instead_of_sending(connection, publish, real_broker):
+    publish(1, routing_key="odrers")
+    connection.default_channel.qos(0)  # a round trip, so the return has arrived
+    with pytest.raises(MessageReturned, match="1 to queue 'odrers', 1 to queue 'q'") as raised:
+        publish(2)
+    assert failed(raised) == [(1, "rejected"), (2, "unsent")]
+    for each in raised.value.failed_messages:
+        connection.default_channel.basic_publish(each.message, each.exchange, "q")
+    connection.wait_for_confirms()
+    assert stored(real_broker) == [1, 2]
+
+
+@pytest.mark.parametrize("call", ["publish", "wait_for_confirms", "close", "after a reconnect"])
+def test_messages_that_were_lost_with_the_connection_are_named(connection, publish, proxy, call):
+    publish(0)
+    connection.wait_for_confirms()
+    proxy.discarding = True
+    publish(1)
+    lose(connection, proxy)
+    if call == "after a reconnect":
+        connection.ensure_connection()
+    with pytest.raises(ConnectionLost, match="some may have arrived") as raised:
+        getattr(connection, call, lambda: publish(2))()
+    assert failed(raised)[0] == (1, "unknown")
+
+
+def test_a_retry_does_not_hide_the_loss_of_an_earlier_message(connection, publish, proxy):
+    proxy.discarding = True
+    publish(1)
+    lose(connection, proxy)
+    with pytest.raises(OperationalError) as raised:
+        publish(2, retry=True)
+    assert failed(raised) == [(1, "unknown"), (2, "unsent")]
+
+
+@pytest.mark.parametrize("window", [0, 100])
+def test_any_reconnect_sends_the_messages_with_retry_again(proxy, scheme, real_broker, window):
+    options = {**QUICK, "recover": True, "confirm_window": window}
+    with Connection(proxy.url(scheme), transport_options=options) as connection:
+        received = []
+        with connection.Consumer(Queue("q"), callbacks=[lambda body, _: received.append(body)]):
+            proxy.discarding = True
+            connection.Producer().publish(1, "q", retry=True)
+            lose(connection, proxy)
+            connection.drain_events(TIMEOUT)
+        assert received == [1]
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_closing_gives_up_on_a_silent_broker(connection, publish, proxy):
+    proxy.discarding = True
+    publish(1)
+    with pytest.raises(OperationalError, match="has not confirmed") as raised:
+        connection.close()
+    assert failed(raised) == [(1, "unknown")]
+    assert connection.is_closed
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_closing_gives_up_on_reconnecting(connection, publish, proxy):
+    proxy.discarding = proxy.refusing = True
+    publish(1, retry=True)
+    lose(connection, proxy)
+    with pytest.raises(OperationalError) as raised:
+        connection.close()
+    assert failed(raised) == [(1, "unknown")]
+
+
+def test_a_wait_that_times_out_leaves_the_message_to_a_later_call(connection, publish, proxy):
+    proxy.discarding = True
+    with pytest.raises(TimeoutError):
+        publish(1, confirm_timeout=0.01)
+    lose(connection, proxy)
+    with pytest.raises(ConnectionLost):
+        connection.close()
+
+
+@pytest.mark.parametrize("block", ["connection", "channel", "producer pool", "finally"])
+def test_closing_logs_instead_of_replacing_an_exception(connection, caplog, block):
+    def use():
+        if block == "finally":
+            try:
+                return fail(connection.Producer())
+            finally:
+                connection.close()
+        if block == "producer pool":
+            with ProducerPool(connection.Pool(1), 1).acquire() as producer:
+                return fail(producer)
+        with connection if block == "connection" else connection.channel() as source:
+            return fail(source.Producer())
+
+    def fail(producer):
+        producer.publish(1, "odrers")
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        use()
+    [record] = [each for each in caplog.records if each.name.startswith("minibroker_client")]
+    assert record.levelname == "ERROR"
+    assert "1 to queue 'odrers'" in record.getMessage()
+
+
+def test_a_block_within_an_exception_handler_still_raises(connection):
+    try:
+        raise KeyError
+    except KeyError:
+        with pytest.raises(MessageReturned), connection.clone() as reporter:
+            reporter.Producer().publish(1, "odrers")
+
+
+def test_a_pooled_producer_reports_on_release_and_frees_its_slot(connection, real_broker):
+    with connection.Pool(1) as connections:
+        pool = ProducerPool(connections, 1)
+        with pytest.raises(NotFound), pool.acquire() as producer:
+            producer.publish(1, "q", exchange="shpo")
+        with pool.acquire() as producer:
+            producer.publish(2, "q")
+        assert stored(real_broker) == [2]
+
+
+def test_a_caller_that_waits_for_a_reply_learns_that_its_request_was_returned(connection, publish):
+    publish(1, routing_key="service", reply_to="q")
+    with pytest.raises(MessageReturned):
+        connection.drain_events(TIMEOUT)
+
+
+def test_an_unreferenced_connection_lives_until_its_messages_are_confirmed(
+    proxy, scheme, real_broker
+):
+    connection = Connection(proxy.url(scheme))
+    connection.SimpleQueue("q").put(1)
+    publishes = weakref.ref(connection.default_channel._publisher.unconfirmed)
+    del connection
+    gc.collect()
+    wait_until(lambda: publishes().poll(float("inf")) or not publishes().is_held)
+    assert stored(real_broker) == [1]
+    assert publishes() not in unconfirmed._awaiting_confirms
+    publishes()._channel._client.close()
+
+
+@pytest.mark.parametrize("limit", ["DEFAULT_WINDOW", "MAX_BYTES"])
+def test_the_unconfirmed_messages_are_bounded(connection, publish, monkeypatch, limit):
+    monkeypatch.setattr(unconfirmed, limit, 10)
+    for _ in range(100):
+        publish(1)
+        assert len(connection.default_channel._publisher.unconfirmed._current[1]) <= 20
+
+
+def test_threads_that_share_a_channel_lose_nothing_through_cuts(connection, proxy, real_broker):
+    def send(first):
+        publish = connection.Producer(routing_key="q").publish
+        for number in range(first, first + 300):
+            publish(number, retry=True)
+            if number % 100 == first // 300:
+                with suppress(OSError):
+                    proxy.cut()
+
+    threads = [threading.Thread(target=send, args=[first]) for first in (0, 300, 600)]
+    for each in threads:
+        each.start()
+    for each in threads:
+        each.join(TIMEOUT)
+    connection.wait_for_confirms(timeout=TIMEOUT)
+    assert set(stored(real_broker)) == set(range(900))
+
+
+def test_closing_ends_another_threads_publishing_without_a_loss(connection, publish, real_broker):
+    accepted, errors = [], []
+
+    def send():
+        try:
+            for number in count():
+                publish(number)
+                accepted.append(number)
+        except connection.recoverable_connection_errors as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=send)
+    thread.start()
+    wait_until(lambda: len(accepted) > 50)
+    try:
+        connection.close()
+    except OperationalError as error:  # for a publish that was already past its check
+        errors.append(error)
+    thread.join(TIMEOUT)
+    named = {each.message.payload for error in errors for each in error.failed_messages}
+    assert named | set(stored(real_broker)) >= set(accepted)
+
+
+EXIT = """
+import multiprocessing, sys
+from minibroker_client import Connection
+
+def publish():
+    Connection(sys.argv[1]).Producer().publish(1, sys.argv[2])
+
+if sys.argv[3] == "child":
+    child = multiprocessing.get_context("fork").Process(target=publish)
+    child.start()
+    child.join()
+else:
+    publish()
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("process", ["main", "child"])
+@pytest.mark.parametrize("key", ["q", "odrers"])
+def test_an_exit_waits_for_confirms_and_logs_a_failure(connection, real_broker, key, process):
+    command = [sys.executable, "-c", EXIT, connection.as_uri(True), key, process]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True)
+    if key == "q":
+        assert (result.stderr, stored(real_broker)) == ("", [1])
+    else:
+        assert result.stderr.startswith("at exit: MessageReturned")
+        assert result.stderr.count("1 to queue 'odrers'") == 1
+
+
+@pytest.mark.integration
+def test_retry_loses_nothing_when_the_server_is_killed(fresh_amqp_server, scheme):
+    server, queue = fresh_amqp_server, Queue("q")
+    with Connection(server.url.replace("amqp", scheme), transport_options=QUICK) as connection:
+        publish = connection.Producer(routing_key="q").publish
+        for number in range(1000):
+            publish(number, declare=[queue], retry=True)
+            if number == 500:
+                server.kill()
+                server.start()
+        connection.wait_for_confirms(timeout=TIMEOUT)
+        arrived = set()
+        while message := queue(connection).get(no_ack=True):
+            arrived.add(message.payload)
+    assert arrived == set(range(1000))
