@@ -22,7 +22,7 @@ class Ours:
 
     def __init__(self, url: str, *, window: int = 0) -> None:
         self.queue = f"one-process-{next(_numbers)}"
-        options = {"confirm_publish": bool(window), "confirm_window": window}
+        options = {"confirm_window": window}
         self._connection = minibroker_client.Connection(url, transport_options=options)
         channel = self._connection.channel()
         self._declared = minibroker_client.Queue(self.queue, durable=False)(channel)
