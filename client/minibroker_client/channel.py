@@ -543,7 +543,7 @@ class Channel:
         confirm_timeout: float | None,
     ) -> None:
         """Make one attempt at `publish`, with a properties record from `_transport.properties`."""
-        if self._lifecycle.state is _FAILED:
+        if self._lifecycle.state is _FAILED and self._client.buffer is None:
             self._reopen_within(timeout)
         message = exchange, routing_key, body, record, mandatory
         if confirm_timeout is None or self._client.buffer is not None or self._transactional:

@@ -25,13 +25,13 @@ from .blocking.attributes import Parameter, default_port, default_user
 from .blocking.closing import close_without_masking, log_unreported
 from .blocking.connection_pool import ChannelPool, ConnectionPool
 from .blocking.engine import Engine, is_open
-from .blocking.failures import reports_earlier
 from .blocking.reconnecting_channel import open_channel
 from .blocking.retry import NO_JITTER, ONE_SECOND, RetryPolicy
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exceptions import ConnectionLost, InternalError
 from .lifecycle.connection import ConnectionState
+from .lifecycle.failures import reports_earlier
 from .lifecycle.reconnect import (
     FAILOVER_STRATEGIES,
 )

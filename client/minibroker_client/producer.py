@@ -384,7 +384,7 @@ class Producer:
         mode, reply_to = values["delivery_mode"], values["reply_to"]
         values["delivery_mode"] = maybe_delivery_mode(mode or self._exchange.delivery_mode)
         values["reply_to"] = getattr(reply_to, "name", reply_to)
-        return self.channel._usable_transport.properties(values)
+        return self.channel._transport.properties(values)
 
     def _encode(
         self,

@@ -12,7 +12,7 @@ from minibroker.common import exits
 from minibroker.common.real_time import monotonic
 
 from ..exceptions import MiniBrokerClientError
-from .failures import name_messages
+from ..lifecycle.failures import name_messages
 
 if TYPE_CHECKING:
     from .unconfirmed import UnconfirmedPublishes

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker.common.signals import reraise_interrupt
 
 from ..exceptions import MiniBrokerClientError, OperationalError
-from .failures import reports_earlier
+from ..lifecycle.failures import reports_earlier
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:

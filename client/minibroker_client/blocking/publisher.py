@@ -17,14 +17,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from ..exceptions import MessageNacked, MessageReturned, MiniBrokerClientError, PreconditionFailed
+from ..exceptions import (
+    MessageNacked,
+    MessageReturned,
+    MiniBrokerClientError,
+    PreconditionFailed,
+    RecoveryIncomplete,
+)
+from ..lifecycle.failures import failed_message, name_messages, state_after
 from ..lifecycle.named_queues import requires_queue
 from ..message import returned_error
 from ..transport.base import PublishedMessage, Returned
 from ..transport.publishes import default_mandatory, nack_error
 from ..transport.steps import run
 from .closing import finish_all
-from .failures import failed_message, name_messages, state_after
 
 if TYPE_CHECKING:
     from ..channel import Channel
@@ -62,8 +68,8 @@ class Publisher:
         channel, connection = self._channel, self._channel._client
         has_outbox = connection.buffer is not None
         self.window = channel._lifecycle.batch_size or connection._engine.settings.confirm_window
-        self.default_mandatory = (
-            self.reports_failures and not has_outbox and default_mandatory(connection.capabilities)
+        self.default_mandatory = self.reports_failures and default_mandatory(
+            connection.capabilities
         )
         if (local := channel._transport.local_channel) is not None:
             has_other_mode = has_outbox or channel._confirming or channel._transactional
@@ -126,7 +132,7 @@ class Publisher:
 
     def _name_messages(self, error: MiniBrokerClientError, attempt: Attempt) -> None:
         """Add a publish's message to its error, and the earlier messages that were lost to it."""
-        if error.failed_messages:
+        if error.failed_messages or isinstance(error, RecoveryIncomplete):
             return
         if self.unconfirmed and (lost := self.unconfirmed.take_lost()):
             name_messages(error, [*lost, failed_message("unknown", *attempt[:4])])

@@ -30,6 +30,7 @@ from ..exceptions import (
     PublisherBlocked,
     RecoverableConnectionError,
 )
+from ..lifecycle.failures import failed_message, name_messages
 from ..message import returned_error
 from ..transport.base import ClientChannel, Returned
 from ..transport.deadlines import ReadInterrupted, time_until
@@ -38,7 +39,6 @@ from ..transport.publishes import with_reason
 from ..transport.steps import run
 from . import closing
 from .closing import log_unreported
-from .failures import failed_message, name_messages
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:

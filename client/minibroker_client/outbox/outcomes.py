@@ -10,10 +10,19 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from operator import attrgetter
+from typing import Literal
 
-from ..exceptions import ChannelException, MessageNacked, MiniBrokerClientError, OperationalError
+from ..exceptions import (
+    ChannelException,
+    FailedMessage,
+    MessageNacked,
+    MiniBrokerClientError,
+    OperationalError,
+)
+from ..lifecycle.failures import failed_message, name_messages
 from ..message import returned_error
 from ..transport.base import Returned
+from ..transport.property_records import checked_record
 from ..transport.publishes import nack_error, with_reason
 from .expiry import Clock
 from .host import Host, Publisher, Waiter
@@ -25,6 +34,11 @@ MAX_NOTES = 10
 """The number of further failures that a combined error describes."""
 
 
+def describe(state: Literal["rejected", "unknown"], message: StoredMessage) -> FailedMessage:
+    """Describe a message that an in-memory buffer has dropped, for `failed_messages`."""
+    return failed_message(state, *message[:3], checked_record(message.properties))
+
+
 def combined(errors: Sequence[Exception]) -> MiniBrokerClientError:
     """Return the first of several failures as a client error, with notes about the others."""
     first = errors[0]
@@ -33,6 +47,9 @@ def combined(errors: Sequence[Exception]) -> MiniBrokerClientError:
         first.__cause__ = errors[0]
     for each in errors[1 : MAX_NOTES + 1]:
         first.add_note(f"Another failure: {type(each).__name__}: {each}")
+    named = [each for each in errors if isinstance(each, MiniBrokerClientError)]
+    if failed := [one for each in named for one in each.failed_messages]:
+        name_messages(first, failed)
     return first
 
 
@@ -54,7 +71,7 @@ class Outcomes:
         """The messages whose nack has not been raised yet, each with the reason, by key."""
         self._errors: dict[int, Exception] = {}
         """The other errors that have not been raised yet, by key."""
-        self._returns: deque[tuple[int, Publisher, Returned]] = deque()
+        self._returns: deque[tuple[int, Publisher, Returned, StoredMessage]] = deque()
         """The returned mandatory messages that have not been reported yet."""
         self._waiters: dict[int, Waiter] = {}
 
@@ -107,7 +124,7 @@ class Outcomes:
             if error is None:
                 self._nacked[key] = message, nack_reason
             else:
-                self._errors[key] = error
+                self._errors[key] = self._naming(error, [message])
         if self._store.is_durable:
             nacked = with_reason("the broker rejected the message (basic.nack)", nack_reason)
             reason = str(error or nacked)
@@ -127,7 +144,7 @@ class Outcomes:
         channel = self._channel_to_notify(key) if message.mandatory else None
         is_handled = channel is not None and channel._has_return_callbacks
         if channel is not None and (is_handled or self._should_report(key)):
-            self._returns.append((key, channel, returned))
+            self._returns.append((key, channel, returned, message))
         if self._store.is_durable:
             reason = f"the message is unroutable ({returned.reply_text})"
             now, optional = (
@@ -151,6 +168,12 @@ class Outcomes:
             if is_affected and not self._pass_to_waiter(key, error):
                 self.refusals.add(key, message, str(error), changes, now, closes=True)
                 self._release_waiter(key)
+
+    def _naming(self, error: Exception, messages: list[StoredMessage]) -> Exception:
+        """Add messages to their error, unless they stay in an outbox and must not be sent again."""
+        if isinstance(error, MiniBrokerClientError) and not self._store.is_durable:
+            name_messages(error, [describe("rejected", each) for each in messages])
+        return error
 
     def _should_report(self, key: int) -> bool:
         """Return whether this is the first failure of a message that this connection published."""
@@ -185,7 +208,7 @@ class Outcomes:
         """Pass the returned messages to their callbacks. Those without one become failures."""
         while self._returns:
             try:
-                key, channel, returned = self._returns.popleft()
+                key, channel, returned, message = self._returns.popleft()
             except IndexError:  # another thread took the last one
                 break
             error = channel._dispatch_return(returned)
@@ -193,13 +216,13 @@ class Outcomes:
                 if error is None:
                     self.remove(key)
                 else:
-                    self._errors[key] = error
+                    self._errors[key] = self._naming(error, [message])
 
     def take_failures(self) -> list[Exception]:
         """Remove and return all failures, including the returns that no callback has received."""
         while self._returns:
-            key, _, returned = self._returns.popleft()
-            self._errors[key] = returned_error(returned)
+            key, _, returned, message = self._returns.popleft()
+            self._errors[key] = self._naming(returned_error(returned), [message])
         return list(iter(self.take_failure, None))
 
     def take_failure(self) -> Exception | None:
@@ -211,5 +234,7 @@ class Outcomes:
                 f"the broker rejected {len(nacked)} messages, the first to exchange "
                 f"{first.exchange!r} with routing key {first.routing_key!r}"
             )
-            return MessageNacked(with_reason(text, reason))
+            return self._naming(
+                MessageNacked(with_reason(text, reason)), [each for each, _ in nacked]
+            )
         return self._errors.pop(next(iter(self._errors))) if self._errors else None

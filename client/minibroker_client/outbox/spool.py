@@ -205,7 +205,7 @@ def _headers(message: StoredMessage) -> dict[str, Any]:
     headers = {
         "exchange": message.exchange,
         "routing_key": message.routing_key,
-        "mandatory": message.mandatory,
+        "mandatory": bool(message.mandatory),
         "properties": message.properties,
     }
     if message.published_at:

@@ -158,7 +158,7 @@ def test_a_wait_raises_each_rejection_once_and_only_a_directory_retains_the_mess
 @pytest.mark.needs("returns")
 def test_an_unroutable_message_is_sent_once_its_queue_is_declared(start, endpoint):
     program = start()
-    program.channel.publish("", "later", b"x")
+    program.channel.publish("", "later", b"x", mandatory=False)
     assert program.flush() == 1
     assert "NO_ROUTE" in program.buffer.refused[0].reason
     program.channel.declare_queue("later", durable=True)
@@ -183,7 +183,7 @@ def test_a_message_passed_to_on_return_leaves_the_buffer(start, endpoint, store)
 def test_a_message_that_is_not_mandatory_stays_in_the_outbox_despite_on_return(start):
     program, returned = start(), []
     program.channel.on_return(returned.append)
-    program.channel.publish("", "nowhere", b"x")
+    program.channel.publish("", "nowhere", b"x", mandatory=False)
     assert (program.flush(), returned) == (1, [])
 
 
@@ -261,8 +261,9 @@ def test_closing_raises_for_a_message_that_memory_has_dropped(
     program.channel.publish(exchange, key, b"bad", mandatory=True)
     program.publish(b"good")
     endpoint.come_up()
-    with pytest.raises(error):
+    with pytest.raises(error) as raised:
         program.close()
+    assert [each.message.body for each in raised.value.failed_messages] == [b"bad"]
     assert endpoint.take_all("q") == [b"good"]
 
 
@@ -292,6 +293,54 @@ def test_a_publish_with_a_confirm_timeout_is_buffered(start, endpoint, store):
         channel.publish("", "q", body, confirm_timeout=timeout)
     endpoint.come_up()
     assert (program.flush(), endpoint.take_all("q")) == (0, numbered(3))
+
+
+@IN_MEMORY_TOO
+@pytest.mark.needs("returns")
+def test_a_message_for_a_missing_queue_is_reported_unless_it_is_a_reply(start, endpoint, store):
+    endpoint.go_down()
+    program = start(store)
+    program.channel.publish("", "gone", b"reply", {"correlation_id": "1"})
+    program.channel.publish("", "gone", b"job")
+    endpoint.come_up()
+    with pytest.raises(MessageReturned) as raised:
+        program.flush()
+    assert raised.value.message.body == b"job"
+    assert program.flush() == (0 if store else 2)
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+@ONE_TRANSPORT
+def test_a_full_outbox_keeps_the_messages_of_a_deleted_simple_queue(start, endpoint):
+    queue = start({"max_messages": 1}).connection.real.SimpleQueue("jobs")
+    endpoint.observer.delete_queue("jobs")
+    queue.put(1)
+    with pytest.raises(BufferFull) as raised:
+        queue.put(2)
+    assert [each.state for each in raised.value.failed_messages] == ["unsent"]
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+@ONE_TRANSPORT
+def test_an_earlier_return_does_not_repeat_the_publish_that_raises_it(start, endpoint):
+    program = start({"directory": None})
+    program.channel.declare_queue("q", durable=True)
+    program.channel.publish("", "gone", b"bad")
+    with pytest.raises(MessageReturned):
+        program.publish(b"good")
+    assert (program.flush(), endpoint.take_all("q")) == (0, [b"good"])
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+def test_a_channel_error_before_an_outage_does_not_bypass_the_buffer(start, endpoint):
+    program = start()
+    with pytest.raises(NotFound):
+        program.channel.get("missing")
+    endpoint.go_down()
+    program.channel.producer(routing_key="q")(b"0")
+    program.publish(b"1")
+    endpoint.come_up()
+    assert (program.flush(), endpoint.take_all("q")) == (0, numbered(2))
 
 
 @ONE_TRANSPORT

@@ -22,7 +22,9 @@ def through_outbox(url, exchange, headers, directory):
     with Connection(url, transport_options={"buffer": {"directory": directory}}) as connection:
         if exchange == "plain":
             connection.channel().declare_exchange(exchange, "direct")
-        connection.Producer().publish(1, exchange=exchange, routing_key="nowhere", headers=headers)
+        connection.Producer(exchange=exchange).publish(
+            1, "nowhere", mandatory=False, headers=headers
+        )
         connection.wait_for_confirms(TIMEOUT)
         return bool(connection.buffer.refused)
 

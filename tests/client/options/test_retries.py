@@ -170,14 +170,14 @@ def test_the_outbox_reconnects_with_the_retry_options(entry, new_run):
 
     async def main():
         async with aio.connect(run.proxy.url(), transport_options=options) as connection:
-            await (await connection.producer()).publish("")
+            await (await connection.producer()).publish("", mandatory=False)
             await async_wait_until(lambda: len(run.attempts) > 3)
 
     if entry == "asyncio":
         asyncio.run(main())
     else:
         with Connection(run.proxy.url(), transport_options=options) as connection:
-            connection.Producer().publish("")
+            connection.Producer().publish("", mandatory=False)
             connection.buffer.flush(TIMEOUT)
     assert delays[:2] == [0.001, 0.002]
 

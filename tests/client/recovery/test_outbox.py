@@ -376,13 +376,13 @@ def test_a_rejected_message_is_retried_when_its_queue_is_declared(
 ) -> None:
     with device.start() as connection:
         producer = connection.Producer()
-        producer.publish(b"early", routing_key="q")
+        producer.publish(b"early", routing_key="q", mandatory=False)
         assert flush_and_count(connection) == 1
         Queue("q", channel=connection).declare()
         producer.publish(b"late", routing_key="q")
         assert flush_and_count(connection) == 0
         assert bodies(real_broker) == [b"early", b"late"]
-        producer.publish(b"other", routing_key="p")
+        producer.publish(b"other", routing_key="p", mandatory=False)
         assert flush_and_count(connection) == 1
         declare(real_broker, "p")  # on another connection
         assert flush_and_count(connection) == 1
@@ -495,7 +495,7 @@ def test_a_full_outbox_drops_only_optional_messages_and_then_raises(
         assert flush_and_count(connection) == 3
         assert "dropped an unroutable message" in caplog.text
         for _ in range(3):
-            producer.publish(b"job", routing_key="nowhere")
+            producer.publish(b"job", routing_key="nowhere", mandatory=False)
         assert flush_and_count(connection) == 3
         with pytest.raises(BufferFull, match="3 rejected by the broker or unroutable"):
             producer.publish(b"job", routing_key="nowhere")

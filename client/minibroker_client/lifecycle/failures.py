@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Literal
 
 from ..exceptions import (
+    BufferFull,
     ChannelException,
     FailedMessage,
     MessageNacked,
@@ -31,8 +32,10 @@ def failed_message(
     return FailedMessage(exchange, routing_key, message, state)
 
 
-def state_after(error: Exception) -> Literal["rejected", "unknown"]:
+def state_after(error: Exception) -> Literal["unsent", "rejected", "unknown"]:
     """Return the state of a message whose own publish has raised an error."""
+    if isinstance(error, BufferFull):
+        return "unsent"
     return "rejected" if isinstance(error, ChannelException | MessageNacked) else "unknown"
 
 
