@@ -59,6 +59,10 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
         self.closing = threading.RLock()
         """Held by `close`. Other threads' publishes wait for it, so that its own wait can end."""
 
+    def forked(self) -> None:
+        """Replace the lock in a forked child, where the thread that holds it may not exist."""
+        self.closing = threading.RLock()
+
     def on_returned(self) -> None:
         """Record a returned message for `report_returns`."""
         self.has_returns = True
@@ -498,7 +502,8 @@ class Engine:
     def forked(self, parent: int) -> None:
         """Reset the lock and the outbox in a forked child. Both belong to the parent."""
         forks.on_fork(self.forked)  # for the child's own forks
-        self.lock, self.lifecycle.closing = threading.RLock(), threading.RLock()
+        self.lock = threading.RLock()
+        self.lifecycle.forked()
         if self.connection.buffer is not None:
             self.connection.buffer.forked()
 

@@ -51,12 +51,10 @@ def test_a_worker_replies_to_a_queue_that_its_process_has_not_declared(account, 
 
 
 @pytest.mark.parametrize("exchange", ["", "amq.direct"])
-def test_an_unroutable_publish_logs_a_warning(account, caplog, exchange):
+def test_an_unroutable_publish_without_confirms_logs_a_warning(account, caplog, exchange):
     url, options = account
-    with Connection(url, transport_options=options) as connection:
-        connection.Producer().publish(
-            "job", exchange=exchange, routing_key="unknown", mandatory=False
-        )
+    with Connection(url, transport_options={**options, "confirm_publish": False}) as connection:
+        connection.Producer().publish("job", exchange=exchange, routing_key="unknown")
     assert "with routing key 'unknown': no queue matches" in caplog.text
 
 

@@ -180,7 +180,8 @@ class PublishingChannel(MemoryChannel):
             backend.writes.delay = 0
         end = len(backend.writes.puts)
         if end > first:
-            publish = PendingPublish(self.inner, number, first, end, message[4])
+            is_returnable = message[4] and not foreign  # otherwise a refusal keeps its own reason
+            publish = PendingPublish(self.inner, number, first, end, is_returnable)
             backend.writes.publishes.append(publish)
         return number
 
