@@ -144,6 +144,13 @@ def _restore_root_logger() -> Iterator[None]:
     root.handlers[:] = handlers
 
 
+@pytest.fixture(autouse=True)
+def _forget_reply_queues() -> None:
+    """Keep one test's `reply_to` from making another test's queue optional."""
+    if (records := sys.modules.get("minibroker_client.transport.property_records")) is not None:
+        records.reply_queues.clear()
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _forget_logs_on_simulated_disks() -> Iterator[None]:
     """Keep a later fork from committing a log that a test has abandoned after a power cut."""

@@ -24,6 +24,7 @@ from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
 from .transport.base import Delivery, PropertyValues, PublishedMessage, Returned
+from .transport.property_records import remember_reply_queue, reply_queues
 
 if TYPE_CHECKING:
     from .channel import Channel
@@ -57,6 +58,8 @@ class MessageProperties(dict[str, Any]):
         add_metadata(published.properties, values)
         if "timestamp" in values and isinstance(values["timestamp"], datetime):
             values["timestamp"] = Timestamp.of(values["timestamp"])
+        if isinstance(reply_to := values.get("reply_to"), str) and reply_to not in reply_queues:
+            remember_reply_queue(reply_to)
         found = cls(values)
         found._published = published
         found._unlisted = None

@@ -17,7 +17,7 @@ from .channel import Channel
 from .common import ignore_errors
 from .connection import Connection
 from .consumer import Consumer
-from .exceptions import ConnectionLost, ConsumerCancelled, OperationalError
+from .exceptions import ConnectionLost, ConsumerCancelled, MiniBrokerClientError, OperationalError
 from .message import Message
 from .producer import Producer
 from .transport.deadlines import ReplyDeadline
@@ -161,9 +161,12 @@ class ConsumerMixin:
                     pass
             except ConsumerCancelled:
                 logger.warning("A consumer was cancelled by the broker, starting again")
-            except errors:
+            except errors as error:
                 reraise_interrupt()
-                logger.warning("Connection to broker lost, trying again", exc_info=True)
+                if isinstance(error, MiniBrokerClientError) and error.failed_messages:
+                    logger.exception("Published messages have failed, starting again")
+                else:
+                    logger.warning("Connection to broker lost, trying again", exc_info=True)
 
     def consume(
         self,
@@ -200,6 +203,7 @@ class ConsumerMixin:
                     reraise_interrupt()
                     if not connection._engine.recovers:  # otherwise the next wait reconnects
                         connection.heartbeat_check()
+                    self._on_idle(safety_interval)
                     elapsed += safety_interval
                     if timeout and elapsed >= timeout:
                         closing.enter_context(ReplyDeadline(0))  # the broker may have stalled
@@ -210,6 +214,9 @@ class ConsumerMixin:
                 else:
                     yield
                     elapsed = 0.0
+
+    def _on_idle(self, seconds: float) -> None:
+        """Do nothing. This is called after each wait without an event."""
 
     @contextmanager
     def consumer_context(
@@ -290,9 +297,35 @@ class ConsumerProducerMixin(ConsumerMixin):
             connection: The consumers' connection.
             channel: The consumers' channel.
         """
-        if self._producer_connection is not None:
-            self._producer_connection.close()
-            self._producer_connection = None
+        self._close_producer_connection()
+
+    def run(self, _tokens: float = 1, **kwargs: Any) -> None:
+        """Consume like `ConsumerMixin.run`, and close the producer's connection at the end.
+
+        Args:
+            _tokens: The number of `restart_limit` tokens that each start uses.
+            **kwargs: Arguments for `consume`.
+        """
+        try:
+            super().run(_tokens, **kwargs)
+        finally:
+            self._close_producer_connection()
+
+    def _close_producer_connection(self) -> None:
+        connection, self._producer_connection = self._producer_connection, None
+        if connection is not None:
+            connection.close()
+
+    def _on_idle(self, seconds: float) -> None:
+        """Report the producer's failed messages or send them again, as no later publish may."""
+        connection = self._producer_connection
+        if connection is not None and any(list(connection._engine.lifecycle.unconfirmed)):
+            try:
+                connection.wait_for_confirms(seconds)
+            except (TimeoutError, OperationalError) as error:  # the next call tries again
+                reraise_interrupt()
+                if isinstance(error, OperationalError) and error.failed_messages:
+                    raise
 
     @property
     def producer(self) -> Producer:

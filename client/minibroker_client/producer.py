@@ -19,9 +19,15 @@ from .blocking.declaring import maybe_declare
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
 from .compression import compress, forwarded_codec
-from .exceptions import MiniBrokerClientError, NotBoundError, RecoverableConnectionError
+from .exceptions import (
+    MiniBrokerClientError,
+    NotBoundError,
+    RecoverableConnectionError,
+    RecoveryIncomplete,
+)
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
-from .lifecycle.named_queues import requires_queue
+from .lifecycle.failures import failed_message
+from .lifecycle.named_queues import OwnQueue, requires_queue
 from .message import Message, copied
 from .queue import Queue
 from .serialization import dumps
@@ -29,7 +35,7 @@ from .settings.queue_arguments import milliseconds
 from .settings.spelling import suggest_keywords
 from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
 from .transport.deadlines import ReplyDeadline
-from .transport.property_records import PerMessageProperties, with_message_properties
+from .transport.property_records import PerMessageProperties, make_record, with_message_properties
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -130,8 +136,7 @@ class Producer:
     routing_key: str = ""
     auto_declare: bool = True
     on_return: Callable[[Exception, str, str, Message], object] | None = None
-    _own: tuple[str, str] | None = None
-    """The exchange and routing key that lead to the queue of a `SimpleQueue`."""
+    _own: OwnQueue | None = None
     __connection__: Connection | None = None
     """The connection, if the producer was created with one instead of a channel."""
 
@@ -292,7 +297,10 @@ class Producer:
             ) or self._record(kind, (headers, correlation_id, message_id, timestamp, ttl))
         publisher = channel._publisher  # its `publish` is inlined, to save three calls
         if is_implied := mandatory is None:
-            mandatory = requires_queue(name, key, record, self._own) and publisher.default_mandatory
+            mandatory = (
+                requires_queue(name, key, record, publisher.topology, self._own)
+                and publisher.default_mandatory
+            )
         elif mandatory:
             publisher.expects_returns = True
         try:
@@ -376,6 +384,11 @@ class Producer:
 
     def _record(self, kind: tuple[Any, ...], own: PerMessageProperties | None = None) -> Any:
         """Build the transport's properties record, converting and validating every value."""
+        return self.channel._transport.properties(self._property_values(kind, own))
+
+    def _property_values(
+        self, kind: tuple[Any, ...], own: PerMessageProperties | None
+    ) -> dict[str, Any]:
         values: dict[str, Any] = dict(zip(SHARED_PROPERTIES, kind, strict=True))
         if own is not None:
             values.update(
@@ -384,7 +397,7 @@ class Producer:
         mode, reply_to = values["delivery_mode"], values["reply_to"]
         values["delivery_mode"] = maybe_delivery_mode(mode or self._exchange.delivery_mode)
         values["reply_to"] = getattr(reply_to, "name", reply_to)
-        return self.channel._transport.properties(values)
+        return values
 
     def _encode(
         self,
@@ -422,6 +435,20 @@ class Producer:
         self, request: _PublishRequest, retry_policy: dict[str, Any] | None
     ) -> None:
         """Declare any required entities and publish, with retries if a policy is given."""
+        try:
+            self._publish_in_scope(request, retry_policy)
+        except MiniBrokerClientError as error:  # connecting or declaring may have failed
+            if not (error.failed_messages or isinstance(error, RecoveryIncomplete)):
+                record = make_record(self._property_values(request.kind, request.own))
+                content = request.exchange, request.routing_key, request.body, record
+                error.failed_messages = (
+                    failed_message("unsent" if retry_policy is None else "unknown", *content),
+                )
+            raise
+
+    def _publish_in_scope(
+        self, request: _PublishRequest, retry_policy: dict[str, Any] | None
+    ) -> None:
         connection = self.connection
         if retry_policy is not None:
             if connection is None:

@@ -334,7 +334,7 @@ class SimpleQueue(SimpleBase):
             compression=compression,
         )
         if producer.exchange.type in {"direct", "fanout", "topic"}:  # others may filter or delay
-            producer._own = producer.exchange.name, producer.routing_key
+            producer._own = producer.exchange.name, producer.routing_key, queue.name
         super().__init__(channel, producer, consumer, self.no_ack if no_ack is None else no_ack)
 
 

@@ -56,7 +56,7 @@ def test_a_message_whose_properties_are_read_stays_within_its_call_budget(connec
         for _ in range(3):
             round_trip()
         called = product_calls(round_trip)
-    assert len(called) <= 19, called
+    assert len(called) <= 20, called
 
 
 def test_put_get_and_ack_on_a_data_directory_stay_within_their_call_budget(tmp_path, monkeypatch):
@@ -72,4 +72,4 @@ def test_put_get_and_ack_on_a_data_directory_stay_within_their_call_budget(tmp_p
         for _ in range(3):
             round_trip()
         called = min((product_calls(round_trip) for _ in range(5)), key=len)  # without contention
-    assert len(called) <= 44, called
+    assert len(called) <= 45, called

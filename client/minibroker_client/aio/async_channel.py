@@ -599,7 +599,10 @@ class Channel:
         record = raw.properties(properties)
         expected = returned = acked = deadline = None
         if mandatory is None:
-            mandatory = requires_queue(exchange, routing_key, record) and self._default_mandatory
+            mandatory = (
+                requires_queue(exchange, routing_key, record, self._client._topology)
+                and self._default_mandatory
+            )
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:

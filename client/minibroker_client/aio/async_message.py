@@ -15,6 +15,7 @@ from minibroker.jobs.names import dead_queue
 
 from ..exceptions import AMQPError, LeaseLost
 from ..message import RECEIVED, ReceivedMessage, SettledMessage
+from ..transport.property_records import remember_reply_queue
 from .shells import COMPLETED
 
 if TYPE_CHECKING:
@@ -79,8 +80,14 @@ class IncomingMessage(ReceivedMessage):
         """Whether the message was delivered before, possibly to another consumer."""
         return self._delivery.redelivered
 
-    reply_to = PropertyField[str]()
-    """The queue to send the reply to."""
+    @property
+    def reply_to(self) -> str | None:
+        """The queue to send the reply to."""
+        name = self._delivery.message.properties.reply_to
+        if isinstance(name, str):
+            remember_reply_queue(name)
+        return name
+
     correlation_id = PropertyField[str]()
     """The ID that links a reply to its request."""
     message_id = PropertyField[str]()

@@ -57,6 +57,7 @@ def finish_unclosed() -> None:
 def close_without_masking(close: Callable[[], None], handled: BaseException | None) -> None:
     """Call `close`, and only log its error if another exception is propagating.
 
+    If that exception reports failed messages, the further ones are added to it instead.
     `handled` is the exception that was already being handled when the `with` block began.
     """
     current = sys.exception()
@@ -65,7 +66,14 @@ def close_without_masking(close: Callable[[], None], handled: BaseException | No
     except MiniBrokerClientError as error:
         if current is None or current is handled:
             raise
-        log_unreported(f"while closing after {type(current).__name__}", error)
+        if (
+            isinstance(current, MiniBrokerClientError)
+            and current.failed_messages
+            and error.failed_messages
+        ):
+            name_messages(current, [*current.failed_messages, *error.failed_messages])
+        else:
+            log_unreported(f"while closing after {type(current).__name__}", error)
 
 
 def log_unreported(occasion: str, error: Exception) -> None:

@@ -43,7 +43,10 @@ def call_with_retries(
             if not isinstance(error, policy.retry_errors):
                 reraise_interrupt()
             connection._engine.call_lifecycle().raise_if_closed()
-            if reports_earlier(error) or retries >= max_retries or connection.monotonic() >= end:
+            is_final = _is_final(error, policy)
+            if is_final and not isinstance(error, connection.recoverable_connection_errors):
+                raise
+            if is_final or retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):
                     raise
                 raise _as_operational_error(error) from error
@@ -53,6 +56,12 @@ def call_with_retries(
         delay = max(0.0, min(next(delays), end - connection.monotonic()))
         assert failure is not None
         _report(connection, failure, policy, delay)
+
+
+def _is_final(error: BaseException, policy: RetryPolicy) -> bool:
+    if isinstance(error, policy.retry_errors):
+        return reports_earlier(error)
+    return isinstance(error, MiniBrokerClientError) and error._is_final
 
 
 def _as_operational_error(error: BaseException) -> OperationalError:

@@ -25,7 +25,7 @@ from ..exceptions import (
     RecoveryIncomplete,
 )
 from ..lifecycle.failures import failed_message, name_messages, state_after
-from ..lifecycle.named_queues import requires_queue
+from ..lifecycle.named_queues import OwnQueue, requires_queue
 from ..message import returned_error
 from ..transport.base import PublishedMessage, Returned
 from ..transport.publishes import default_mandatory, nack_error
@@ -45,12 +45,20 @@ Attempt: TypeAlias = tuple[str, str, bytes, Any, bool, float | None, float | Non
 class Publisher:
     """The publishing half of a `Channel`. Thread-safe."""
 
-    __slots__ = ("_channel", "default_mandatory", "expects_returns", "unconfirmed", "window")
+    __slots__ = (
+        "_channel",
+        "default_mandatory",
+        "expects_returns",
+        "topology",
+        "unconfirmed",
+        "window",
+    )
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self.unconfirmed: UnconfirmedPublishes | None = None
         """The publishes that have returned without their confirm, once there were any."""
+        self.topology = channel._connection_lifecycle.topology
         self.window = 0
         self.default_mandatory = False
         """The default of `mandatory` for a message that is addressed to a named queue."""
@@ -95,13 +103,14 @@ class Publisher:
 
     def publish(  # noqa: PLR0913 -- as `Channel.publish`
         self, exchange: str, routing_key: str, body: bytes, record: Any, mandatory: bool | None,
-        timeout: float | None, confirm_timeout: float | None, own: tuple[str, str] | None = None,
+        timeout: float | None, confirm_timeout: float | None, own: OwnQueue | None = None,
     ) -> None:  # fmt: skip
         """Publish a message with a properties record. For `own`, see `requires_queue`."""
         is_implied = mandatory is None
         if mandatory is None:
             mandatory = (
-                requires_queue(exchange, routing_key, record, own) and self.default_mandatory
+                requires_queue(exchange, routing_key, record, self.topology, own)
+                and self.default_mandatory
             )
         elif mandatory:
             self.expects_returns = True
@@ -138,6 +147,14 @@ class Publisher:
             name_messages(error, [*lost, failed_message("unknown", *attempt[:4])])
         else:
             error.failed_messages = (failed_message(state_after(error), *attempt[:4]),)
+            # Retrying would wait for room in a full queue, which only confirm mode asks for.
+            error._is_final = isinstance(error, MessageNacked) and self._has_default_mode
+
+    @property
+    def _has_default_mode(self) -> bool:
+        channel, connection = self._channel, self._channel._client
+        is_default = connection._engine.settings.confirm_publish is None
+        return is_default and (connection.capabilities._is_backend or not channel._confirming)
 
     def send_and_wait(
         self, message: Content, timeout: float | None, confirm_timeout: float

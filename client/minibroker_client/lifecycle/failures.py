@@ -52,9 +52,10 @@ def name_messages(error: MiniBrokerClientError, messages: Iterable[FailedMessage
     if len(counts) > MAX_DESTINATIONS:
         parts.append("and more")
     doubt = "; some may have arrived" if any(each.state == "unknown" for each in failed) else ""
+    error._is_final = True  # repeating the call would not repeat these messages
     error._earlier = f" (failed_messages: {', '.join(parts)}{doubt})"
 
 
 def reports_earlier(error: BaseException) -> bool:
-    """Return whether an error reports earlier calls' messages, so that a retry would hide them."""
+    """Return whether an error reports earlier calls' messages."""
     return isinstance(error, MiniBrokerClientError) and bool(error._earlier)

@@ -2,37 +2,54 @@
 
 from __future__ import annotations
 
-from minibroker.wire.amqp.spec import MethodRecord, QueueBind
+from typing import TypeAlias
+
+from minibroker.wire.amqp.spec import MethodRecord, QueueBind, QueueDeclare
 from minibroker.wire.properties import has_delay
 
 from ..transport.base import PropertyValues
+from ..transport.property_records import reply_queues
 from .topology import Topology
+
+OwnQueue: TypeAlias = tuple[str, str, str]
+"""The exchange and routing key of a `SimpleQueue`, and the name of its queue."""
 
 
 def requires_queue(
-    exchange: str, routing_key: str, properties: PropertyValues, own: tuple[str, str] | None = None
+    exchange: str,
+    routing_key: str,
+    properties: PropertyValues,
+    topology: Topology,
+    own: OwnQueue | None = None,
 ) -> bool:
     """Return whether a message is mandatory unless its publisher says otherwise.
 
-    `own` is the exchange and routing key that lead to the queue of a `SimpleQueue`. A reply is
-    never mandatory, because its queue normally ends with a caller that has stopped waiting.
+    A reply's queue normally ends with a caller that has stopped waiting. A message that resembles
+    a reply is therefore mandatory only if its queue can be declared again.
     """
-    if exchange and (
-        (exchange, routing_key) != own
-        or (properties.headers and has_delay(properties.headers))  # RabbitMQ's plugin returns it
+    name = str(routing_key)  # an invalid key is left to the transport's error
+    if exchange:
+        if own is None or own[0] != exchange or own[1] != routing_key:
+            return False
+        if properties.headers and has_delay(properties.headers):  # RabbitMQ's plugin returns it
+            return False
+        name = own[2]
+    if (
+        (properties.correlation_id is not None and not properties.reply_to)
+        or name in reply_queues
+        or name[:4] == "amq."
     ):
-        return False
-    if properties.correlation_id is not None and not properties.reply_to:
-        return False
-    return str(routing_key)[:4] != "amq."  # `str` leaves an invalid key to the transport's error
+        return _can_recreate(topology.queues.get(name))
+    return True
+
+
+def _can_recreate(queue: QueueDeclare | None) -> bool:
+    """Return whether a queue has a fixed name, and has not ended with its consumer."""
+    return queue is not None and bool(queue.queue) and not (queue.exclusive or queue.auto_delete)
 
 
 def redeclarations(topology: Topology, exchange: str, routing_key: str) -> list[MethodRecord]:
-    """Return the methods that recreate the missing queue of a message. They may be empty.
-
-    An exclusive or auto-delete queue is not recreated. It has ended with its consumer, and nothing
-    would read or delete the new one.
-    """
+    """Return the methods that recreate the missing queue of a message. They may be empty."""
     names = [routing_key]
     if exchange:
         names = [
@@ -44,8 +61,6 @@ def redeclarations(topology: Topology, exchange: str, routing_key: str) -> list[
     return [
         method
         for name in names
-        if (queue := topology.queues.get(name)) is not None
-        and queue.queue  # the broker would generate another name
-        and not (queue.exclusive or queue.auto_delete)
+        if _can_recreate(topology.queues.get(name))
         for method in topology.declarations_of(name)
     ]

@@ -144,13 +144,13 @@ class SocketConnection(ConnectionExtras):
         if self._urgent:
             self._dispatch_urgent()
             return
+        item: SocketDelivery | Callable[[], None] | None
         try:
             item = self._popleft()
         except IndexError:
-            found = self._next(timeout)
-            if found is None:
-                return
-            item = found
+            item = None  # the wait's errors must not be chained to this one
+        if item is None and (item := self._next(timeout)) is None:
+            return
         if isinstance(item, SocketDelivery):
             self._handed_out(len(item.body))
             item.consumer.callback(item)  # type: ignore[union-attr]  # consume() gave it one

@@ -192,3 +192,18 @@ def _convert_value(value: Any) -> Any:
     if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
         return value.item()
     return value
+
+
+reply_queues: set[str] = set()
+"""The latest values of `reply_to` that this process has read from messages.
+
+Not per connection, because a service often replies on another connection than it consumes on.
+"""
+MAX_REPLY_QUEUES = 10_000
+
+
+def remember_reply_queue(name: str) -> None:
+    """Add a name to `reply_queues`."""
+    if len(reply_queues) >= MAX_REPLY_QUEUES and name not in reply_queues:
+        reply_queues.clear()
+    reply_queues.add(name)

@@ -1,6 +1,7 @@
 """With default settings, a publish that returns has arrived, or the program finds out."""
 
 from contextlib import suppress
+from uuid import uuid4
 
 import pytest
 
@@ -148,6 +149,45 @@ def test_replies_and_events_without_a_receiver_are_no_errors(connection, default
     default.publish("", "optional", b"1", mandatory=False)
     default.publish("amq.topic", "order.new", b"event")
     connection.close()
+
+
+def test_a_reply_needs_no_correlation_id(connection, default):
+    caller = f"caller-{uuid4()}"
+    default.publish("", "q", b"request", {"reply_to": caller})
+    request = default.get("q", no_ack=True)
+    is_blocking = isinstance(default, BlockingChannel)
+    address = request.properties["reply_to"] if is_blocking else request.reply_to
+    publish_and_close(connection, default, "", address, b"reply")
+
+
+def test_a_correlation_id_does_not_make_a_described_queue_optional(connection, default, endpoint):
+    endpoint.observer.delete_queue("q")
+    publish_and_close(connection, default, "", "q", b"1", {"correlation_id": "trace"})
+    assert endpoint.take_all("q") == [b"1"]
+
+
+@pytest.mark.needs("length_limit")
+@blocking_only
+def test_retry_does_not_wait_for_room_in_a_full_queue(connection):
+    queue = connection.real.SimpleQueue("small", queue_args=FULL)
+    with pytest.raises(MessageNacked) as raised, connection.real:  # noqa: PT012 -- any call may raise
+        for number in range(50):
+            queue.put(number, retry=True)
+    named = [each.message.payload for each in raised.value.failed_messages]
+    assert sorted(named) == list(range(1, number + 1))
+
+
+@blocking_only
+def test_a_message_whose_declaration_fails_is_named(default):
+    with pytest.raises(PreconditionFailed) as raised:
+        default.producer()(
+            7, "q", declare=[Queue("q", durable=False)], expiration=60, compression="zlib"
+        )
+    [failed] = raised.value.failed_messages
+    assert (failed.routing_key, failed.state) == ("q", "unsent")
+    default.basic_publish(failed.message, failed.exchange, failed.routing_key)
+    message = default.get("q", no_ack=True)
+    assert (message.payload, message.properties["expiration"]) == (7, "60000")
 
 
 def test_a_request_is_no_reply(connection, default):

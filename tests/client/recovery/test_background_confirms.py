@@ -18,8 +18,10 @@ from minibroker_client.exceptions import (
     NotFound,
     OperationalError,
 )
+from minibroker_client.mixins import ConsumerProducerMixin
 from minibroker_client.network import socket_connection
 from minibroker_client.pools import ProducerPool
+from minibroker_client.utils.limits import TokenBucket
 
 from ...support.waiting import TIMEOUT, wait_until
 
@@ -246,6 +248,32 @@ def test_closing_ends_another_threads_publishing_without_a_loss(connection, publ
     thread.join(TIMEOUT)
     named = {each.message.payload for error in errors for each in error.failed_messages}
     assert named | set(stored(real_broker)) >= set(accepted)
+
+
+def test_an_idle_mixin_sends_its_producers_messages_again(proxy, scheme):
+    class Forwarder(ConsumerProducerMixin):
+        connection = Connection(proxy.url(scheme), transport_options=QUICK)
+
+        def get_consumers(self, consumer, _channel):
+            return [consumer(Queue("q"), callbacks=[self.receive])]
+
+        def on_consume_ready(self, *_args, **_named):
+            if self._producer_connection is None:
+                self.producer.publish(0, exchange="amq.direct")
+                self.producer_connection.wait_for_confirms()
+                proxy.discarding = True
+                self.producer.publish(1, "q", retry=True)
+                proxy.cut_and_resume()
+
+        def receive(self, body, _message):
+            received.append(body)
+            self.should_stop = True
+
+    received, forwarder = [], Forwarder()
+    forwarder.sleep = lambda _: None
+    forwarder.restart_limit = TokenBucket(1000)
+    forwarder.run(safety_interval=0.01, timeout=TIMEOUT)
+    assert (received, forwarder._producer_connection) == ([1], None)
 
 
 EXIT = """
