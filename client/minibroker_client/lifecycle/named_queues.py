@@ -27,17 +27,19 @@ def requires_queue(
     A reply's queue normally ends with a caller that has stopped waiting. A message that resembles
     a reply is therefore mandatory only if its queue can be declared again.
     """
-    name = str(routing_key)  # an invalid key is left to the transport's error
+    name = routing_key
     if exchange:
         if own is None or own[0] != exchange or own[1] != routing_key:
             return False
         if properties.headers and has_delay(properties.headers):  # RabbitMQ's plugin returns it
             return False
         name = own[2]
+    elif name.__class__ is not str:  # an invalid key is left to the transport's error
+        name = str(name)
     if (
         (properties.correlation_id is not None and not properties.reply_to)
         or name in reply_queues
-        or name[:4] == "amq."
+        or ("amq." in name and name.startswith("amq."))  # the first test is several times faster
     ):
         return _can_recreate(topology.queues.get(name))
     return True
