@@ -132,7 +132,7 @@ class _BlockingProtocol(DirectoryProtocol):
     channel_type = BlockingDirectoryChannel
 
     def asks_for_rejected(self) -> bool:
-        """Return true by default. Confirms would make the broker sync after each message."""
+        """Return true in the default mode, where confirms would double the time of a publish."""
         return self.address.options.get("confirm_publish") is None
 
 
