@@ -266,6 +266,8 @@ CELERY = """
             own.publish(time_limit)
         except SoftTimeLimitExceeded:
             print("soft time limit", own.count(), flush=True)
+        # A pool that shuts down checks the time limits anew, and may send the signal again.
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
         os.kill(os.getppid(), signal.SIGUSR2)
         os.read(stopping[0], 1)
         print("task finished", flush=True)
