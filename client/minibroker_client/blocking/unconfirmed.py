@@ -427,7 +427,8 @@ class UnconfirmedPublishes:
         self._give_up(None)
 
     def __del__(self) -> None:
-        if self and (error := self._give_up(None)) is not None:
+        is_constructed = hasattr(self, "_lock")  # a signal handler may have raised before that
+        if is_constructed and self and (error := self._give_up(None)) is not None:
             log_unreported("a connection was not closed", error)
 
 
