@@ -118,7 +118,7 @@ CALLS = [
     ],
 )
 @pytest.mark.filterwarnings("ignore:.* is not limited by the option")
-def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
+def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer, caplog):
     def close_from(source):
         if source == closer and endpoint.attempts > earlier_attempts and not closes:
             closes.append(source)
@@ -131,7 +131,9 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         return "guest"
 
     closes, earlier_attempts = [], inf
-    discarding = pytest.raises(OperationalError) if prepare is wait_for_confirms else nullcontext()
+    is_logged = prepare is wait_for_confirms and closer == "errback"  # which handles an exception
+    is_raised = prepare is wait_for_confirms and not is_logged
+    discarding = pytest.raises(OperationalError) if is_raised else nullcontext()
     retry = {**QUICK_RETRIES, "errback": lambda *_: close_from("errback")}
     options = {**retry, "connect_retries_timeout": 2 * TIMEOUT, **OPTIONS.get(prepare, {})}
     template = Connection(endpoint.url, password=password, transport_options=options)
@@ -158,6 +160,7 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         assert connection.is_closed
         assert not connection.connected
         assert endpoint.take_all("q") == []
+        assert ("messages were discarded" in caplog.text) == is_logged
         if closer != "pool":  # as in Kombu, an explicit later use connects again
             endpoint.come_up()
             connection.Producer().publish(b"later", "q")
@@ -226,6 +229,7 @@ def test_a_loss_after_a_cancelled_call_reports_nothing_to_the_loop(client, endpo
     channel = connection.channel(confirm=True)
     channel.declare_queue("q")
     channel.consume("q", print, tag="tag")
+    channel.qos(2)  # so that the iterator has a consumer to cancel
     iterator = client.call(client.call(channel.real.declare_queue, "q").iterator().__aenter__)
     endpoint.proxy.discarding = True
     call = client.start(CANCELLED_CALLS[name], channel.real, iterator)
