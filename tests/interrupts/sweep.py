@@ -13,6 +13,8 @@ from pathlib import Path
 from traceback import walk_stack
 from zlib import crc32
 
+from ..support.hanging import restart_watchdog
+
 TESTS = str(Path(__file__).parents[1])
 RESUME = opcode.opmap["RESUME"]
 ERRORS = KeyboardInterrupt, TimeoutError
@@ -140,6 +142,7 @@ def sweep(trial, limit=None, accepted=(), within="", errors=ERRORS):
     cases.sort(key=lambda case: crc32(repr(case).encode()))
     faults, reached = [], 0
     for point, kind in cases[:limit]:
+        restart_watchdog()
         run = Run(within, point, kind())
         try:
             observed = trial(run)

@@ -20,7 +20,7 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-__all__ = ["Watchdog", "disable_watchdog"]
+__all__ = ["Watchdog", "disable_watchdog", "restart_watchdog"]
 
 TIMEOUT = 300
 """The time limit for one test, in seconds."""
@@ -84,3 +84,10 @@ def disable_watchdog() -> None:
     faulthandler.cancel_dump_traceback_later()
     if Watchdog.current is not None:
         Watchdog.current.send(b"-")
+
+
+def restart_watchdog() -> None:
+    """Restart the time limit of the current test, which has many steps and has finished one."""
+    faulthandler.cancel_dump_traceback_later()
+    if Watchdog.current is not None:
+        Watchdog.current.send(b"+")
