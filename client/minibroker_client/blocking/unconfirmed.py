@@ -60,6 +60,9 @@ _awaiting_confirms: set[UnconfirmedPublishes] = set()
 class UnconfirmedPublishes:
     """One channel's unconfirmed messages, across all of its transport channels. Thread-safe."""
 
+    _is_constructed = False
+    """Stays false for `__del__` if a signal handler raises in the constructor."""
+
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._engine = channel._client._engine
@@ -76,6 +79,7 @@ class UnconfirmedPublishes:
         self._failures: list[tuple[MiniBrokerClientError, FailedMessage]] = []
         self._lock = threading.RLock()
         """Held while a message moves to `_failures` or `_backlog`. Never held during a wait."""
+        self._is_constructed = True
         forks.on_fork(self._forget)
         closing.finish_at_exit(self)
 
@@ -427,8 +431,7 @@ class UnconfirmedPublishes:
         self._give_up(None)
 
     def __del__(self) -> None:
-        is_constructed = hasattr(self, "_lock")  # a signal handler may have raised before that
-        if is_constructed and self and (error := self._give_up(None)) is not None:
+        if self._is_constructed and self and (error := self._give_up(None)) is not None:
             log_unreported("a connection was not closed", error)
 
 
