@@ -88,6 +88,6 @@ def disable_watchdog() -> None:
 
 def restart_watchdog() -> None:
     """Restart the time limit of the current test, which has many steps and has finished one."""
-    faulthandler.cancel_dump_traceback_later()
+    disable_watchdog()
     if Watchdog.current is not None:
         Watchdog.current.send(b"+")

@@ -131,7 +131,8 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer, cap
         return "guest"
 
     closes, earlier_attempts = [], inf
-    is_logged = prepare is wait_for_confirms and closer == "errback"  # which handles an exception
+    # An errback runs while an exception is being handled, so `close` logs instead of raising.
+    is_logged = prepare is wait_for_confirms and closer == "errback"
     is_raised = prepare is wait_for_confirms and not is_logged
     discarding = pytest.raises(OperationalError) if is_raised else nullcontext()
     retry = {**QUICK_RETRIES, "errback": lambda *_: close_from("errback")}
