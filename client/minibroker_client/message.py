@@ -7,7 +7,6 @@ to other consumers of the same message.
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections.abc import Callable, Collection
 from datetime import datetime
@@ -147,16 +146,11 @@ class Lazy(Generic[T]):
         return value
 
 
-_may_be_nested = getattr(gc, "is_tracked", bool)
-"""CPython's garbage collector tracks every dict that contains a dict or a list."""
-
-
 class _LazyHeaders(Lazy[dict[str, Any]]):
     def __get__(self, message: Any, owner: type) -> Any:
         if message is None:
             return AUTOSPEC_PLACEHOLDER
-        headers = message._delivery.message.properties.headers or {}
-        message.headers = headers = copied(headers) if _may_be_nested(headers) else {**headers}
+        message.headers = headers = copied(message._delivery.message.properties.headers or {})
         return headers
 
 

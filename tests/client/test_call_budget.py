@@ -56,7 +56,7 @@ def test_a_message_whose_properties_are_read_stays_within_its_call_budget(connec
         for _ in range(3):
             round_trip()
         called = product_calls(round_trip)
-    assert len(called) <= 20, called
+    assert len(called) <= 21, called
 
 
 def test_put_get_and_ack_on_a_data_directory_stay_within_their_call_budget(tmp_path, monkeypatch):
