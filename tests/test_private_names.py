@@ -95,7 +95,7 @@ ON_INSTANCES = {
     "pytest_terminal": "_set_main_color _tw.width_of_current_line",
     "redis_connection": "_sock",
     "subcommands": "_choices_actions",
-    "thread_future": "_exception",
+    "thread_future": "_exception _get_snapshot",
     "tls_object": "_sslobj.get_verified_chain",
     "uvicorn_signal_handler": "__self__.should_exit",
 }

@@ -296,6 +296,11 @@ class _ObservedFuture(concurrent.futures.Future[Any]):
         finally:
             self.is_retrieved = self.done()
 
+    def _get_snapshot(self) -> Any:
+        """Note that asyncio is passing the outcome on to a future of its own."""
+        self.is_retrieved = self.done()
+        return super()._get_snapshot()  # type: ignore[misc]  # private
+
 
 def _is_unretrieved(future: Any) -> bool:
     """Return whether a finished future has an exception that no code has retrieved."""
