@@ -14,6 +14,7 @@ from minibroker_client import Connection, Queue, aio
 from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.network import password_calls
 from minibroker_client.network.background import background
+from minibroker_client.network.socket_connection import SocketConnection
 from minibroker_client.network.protocol import token_refresh
 from minibroker_client.network.protocol.connection import ProtocolConnection
 
@@ -181,7 +182,9 @@ def test_an_update_on_a_broken_socket_does_not_keep_the_background_thread_busy(
 ):
     with idle(proxy.url(scheme), userid="me", password=provider, heartbeat=0):
         (connection,) = (
-            each for each in background._connections if each.protocol.address.password == FIRST
+            each
+            for each in background._connections
+            if isinstance(each, SocketConnection) and each.protocol.address.password == FIRST
         )
         background.remove(connection)  # the test polls instead
         connection._wire.interrupt()
