@@ -269,6 +269,15 @@ def _reuse_large_blocks() -> None:
     bytes(RETAINED_FREE_MEMORY // 2)
 
 
+class _Buffer(BytesIO):
+    """A `BytesIO` that can be garbage-collected while a view of it exists, as in a traceback."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        """Do not call `close`, which would raise `BufferError`."""
+
+
 class LargeBody:
     """A body that arrives in parts. It is assembled in its final buffer."""
 
@@ -283,7 +292,7 @@ class LargeBody:
         """Bytes not yet received."""
         self.allocated = allocate
         """Whether the buffer has its final size."""
-        self._buffer = BytesIO(bytes(size if allocate else 0))
+        self._buffer = _Buffer(bytes(size if allocate else 0))
 
     def add(self, part: bytes | memoryview) -> None:
         """Append the next part, which must not be longer than `remaining`.
@@ -302,11 +311,11 @@ class LargeBody:
     def next_buffer(self, size: int) -> memoryview:
         """Return a writable view of the next `size` bytes at most.
 
-        Do not keep the view: it would prevent the buffer from being garbage-collected.
+        Do not keep the view: it would make `whole` copy the body.
         """
         at = self.size - self.remaining
         if not self.allocated:
-            start, self._buffer = self._buffer.getvalue(), BytesIO(bytes(self.size))
+            start, self._buffer = self._buffer.getvalue(), _Buffer(bytes(self.size))
             self._buffer.getbuffer()[:at] = start
             self.allocated = True
         return self._buffer.getbuffer()[at : at + size]

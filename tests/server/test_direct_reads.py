@@ -9,7 +9,6 @@ from minibroker.server.listener import _Socket
 
 
 def test_a_read_that_never_completes_leaves_no_view_of_the_body():
-    # Python 3.13.0 raises BufferError if it collects a BytesIO and its view in one cycle.
     views = [memoryview(bytearray(8))]
     view = weakref.ref(views[0])
     connection = _Socket.__new__(_Socket)

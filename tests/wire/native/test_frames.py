@@ -182,3 +182,14 @@ def test_a_name_that_is_too_long_cannot_be_sent() -> None:
         method_frame(1, spec.QueueDeclare("q" * 256))
     with pytest.raises(TypeError, match="set"):
         method_frame(1, spec.QueueDeclare("q", arguments={"a": {1}}))  # type: ignore[dict-item]  # on purpose
+
+
+def test_a_large_body_and_its_view_are_collected_together_without_an_error(monkeypatch):
+    errors = []
+    monkeypatch.setattr(sys, "unraisablehook", errors.append)
+    body = LargeBody(100)
+    cycle = [body, body.next_buffer(10)]  # as in the traceback of a refused publish
+    cycle.append(cycle)
+    del body, cycle
+    gc.collect()
+    assert errors == []
