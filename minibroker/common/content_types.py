@@ -66,8 +66,10 @@ def _parameters(text: str) -> dict[str, str]:
 
 
 def _is_charset(name: str | None) -> bool:
+    if not (name and name.isascii()):  # looking up a non-ASCII name is deprecated
+        return False
     try:
-        "".encode(name or "")
+        "".encode(name)
     except (LookupError, ValueError):
         return False
     return True

@@ -113,7 +113,7 @@ def _body_type(content_type: str, encoding: str, label: str, is_amqp_value: bool
     media_type, parameters = parse_content_type(content_type)
     # Kombu puts the character set in `content_encoding`, and Spring AMQP "gzip:UTF-8".
     encodings = [each.strip() for each in re.split("[:,]", encoding.lower())]
-    charsets = [*encodings, parameters.get("charset", "").lower()]
+    charsets = filter(str.isascii, [*encodings, parameters.get("charset", "").lower()])
     charset = next(filter(None, map(CHARSETS.get, map(normalize_encoding, charsets))), "utf_8")
     codec = next(filter(None, map(CODECS_BY_LABEL.get, [label.lower(), *encodings])), None)
     return BodyType(_declared_format(media_type), charset, codec, is_amqp_value)
