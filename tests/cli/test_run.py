@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -19,10 +18,11 @@ import pytest
 from minibroker.cli import main
 from minibroker.container.server_process import ServerProcess
 
+from ..shared.processes import is_running
 from ..support.installed import require_module
 from ..support.platforms import WINDOWS
 from ..support.servers.serve import environment
-from ..support.waiting import TIMEOUT
+from ..support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.integration
 posix = pytest.mark.skipif(WINDOWS, reason="uses POSIX signals and terminals")
@@ -353,9 +353,8 @@ def test_killing_the_runner_stops_the_command_and_the_broker(tmp_path, monkeypat
 @linux
 def test_a_broker_that_dies_is_reported_and_the_status_is_still_the_commands():
     with started(PRINT_ENVIRONMENT + "input()") as process:
-        broker = os.pidfd_open(broker_pid(json.loads(process.stdout.readline())))
-        with os.fdopen(broker, "rb", buffering=0) as handle:
-            signal.pidfd_send_signal(broker, signal.SIGKILL)
-            select.select([handle], [], [], TIMEOUT)
+        broker = broker_pid(json.loads(process.stdout.readline()))
+        os.kill(broker, signal.SIGKILL)
+        wait_until(lambda: not is_running(broker))
         errors = process.communicate("\n", timeout=TIMEOUT)[1]
     assert (process.returncode, "the broker exited early, with status -9" in errors) == (0, True)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import select
 import signal
 import subprocess
 import sys
@@ -11,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from ..shared.processes import is_running
 from ..support.servers.process import ServerProcess
+from ..support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -52,9 +52,9 @@ def test_silent_server_times_out(tmp_path: Path) -> None:
 
 def test_server_that_ignores_sigterm_is_killed_with_its_children(tmp_path: Path) -> None:
     server = start_script(tmp_path, "trap '' TERM; sleep 600 & echo child $!; wait; wait")
-    child = os.pidfd_open(int(server.wait_for(r"child (\d+)", 10)[1]))
+    child = int(server.wait_for(r"child (\d+)", 10)[1])
     assert server.stop(timeout=0.1) == -signal.SIGKILL
-    assert has_ended(child)
+    wait_until(lambda: not is_running(child), timeout=10)
 
 
 def test_servers_end_when_the_tests_are_killed(tmp_path: Path) -> None:
@@ -66,17 +66,4 @@ def test_servers_end_when_the_tests_are_killed(tmp_path: Path) -> None:
         check=False,
     )
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    for pid in killed.stdout.split():
-        try:
-            process = os.pidfd_open(int(pid))
-        except ProcessLookupError:
-            continue
-        assert has_ended(process)
-
-
-def has_ended(process: int) -> bool:
-    """Return whether the process behind a pidfd exits within 10 seconds."""
-    try:
-        return bool(select.select([process], [], [], 10)[0])
-    finally:
-        os.close(process)
+    wait_until(lambda: not any(is_running(int(pid)) for pid in killed.stdout.split()), timeout=10)

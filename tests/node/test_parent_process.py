@@ -79,6 +79,8 @@ def test_any_process_can_be_watched(loop: str) -> None:
         ServeProcess("--parent-pid", str(other.pid), "--loop", loop) as served,
     ):
         other.kill()
+        if not hasattr(os, "pidfd_open"):  # some builds lack it, and polling ignores a zombie
+            other.wait()
         assert f"process {other.pid} has exited: stopping" in served.wait_for_exit()
         assert served.process.returncode == 0
 

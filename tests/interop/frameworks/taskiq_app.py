@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from pathlib import Path
 
@@ -22,6 +23,8 @@ def create_broker(url: str, name: str) -> AioPikaBroker:
     ).with_middlewares(SimpleRetryMiddleware(default_retry_count=3))
 
 
+# A worker process comes from the fork server, so it does not inherit taskiq's logging setup.
+logging.basicConfig(level=logging.INFO)
 broker = create_broker(os.environ["BROKER_URL"], os.environ["QUEUE"])
 
 

@@ -169,5 +169,6 @@ def test_greenlets_of_eventlet_share_a_connection(examples: Examples) -> None:
         missing("the module eventlet")
     examples.run("simple_eventlet_send.py")
     output = examples.run("simple_eventlet_receive.py").splitlines()
+    output = [line for line in output if "were not greened" not in line]  # eventlet's own lock
     assert sorted(output) == [f"{{'hello': 'world{number}'}}" for number in range(10)]
     examples.delete("kombu_demo")
