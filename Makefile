@@ -1,10 +1,10 @@
 # Every target installs its own dependencies into .venv, which is recreated whenever
-# pyproject.toml changes. To choose the interpreter: make test PYTHON=python3.12
+# pyproject.toml changes. To choose the interpreter: make test PYTHON=python3.15
 
 VENV := .venv
 PY := $(VENV)/bin/python
 PYTHON ?=
-# Interpreters that test the built wheel: make wheel-test WHEEL_PYTHON="python3.12 python3.13"
+# The interpreters that test the built wheel, separated by spaces.
 WHEEL_PYTHON ?= $(PY)
 INSTALL := .ci/uv pip install --python $(PY) --editable
 PYTEST := $(PY) -m pytest -q

@@ -43,9 +43,7 @@ IN_MODULES = {
         Channel._on_basic_deliver Channel._on_close""",
     "amqp.transport": "TCPTransport._connect TCPTransport._set_socket_options",
     "argparse": "_ActionsContainer _ArgumentGroup _SubParsersAction",
-    "asyncio": "_get_running_loop _set_running_loop"
-    + " coroutines._is_coroutine" * (sys.version_info < (3, 12))
-    + " tasks._swap_current_task" * (sys.version_info >= (3, 14)),
+    "asyncio": "_get_running_loop _set_running_loop tasks._swap_current_task",
     "azure.servicebus._pyamqp.cbs": "CBSAuthenticator._on_execute_operation_complete",
     "azure.servicebus._pyamqp.error": "AMQPException TokenAuthFailure",
     "azure.servicebus._pyamqp.outcomes": "Accepted Modified Released",
@@ -63,7 +61,6 @@ IN_MODULES = {
 ON_INSTANCES = {
     "amqp_channel": "_confirm_selected _pending connection._transport",
     "argument_parser": "_action_groups _actions _check_value _option_string_actions",
-    "asyncio_handle": "_context",
     "asyncio_loop": "_csock _ready _transports _write_to_self",
     "asyncio_runner": "_loop",
     "asyncio_task": "_fut_waiter _log_traceback",
@@ -96,7 +93,6 @@ ON_INSTANCES = {
     "redis_connection": "_sock",
     "subcommands": "_choices_actions",
     "thread_future": "_exception _get_snapshot",
-    "tls_object": "_sslobj.get_verified_chain",
     "uvicorn_signal_handler": "__self__.should_exit",
 }
 """The attribute paths on the object that each fixture returns."""
@@ -154,11 +150,6 @@ def subcommands(argument_parser):
 def asyncio_loop():
     with closing(asyncio.SelectorEventLoop()) as loop:
         yield loop
-
-
-@pytest.fixture
-def asyncio_handle(asyncio_loop):
-    return asyncio_loop.call_soon(int)
 
 
 @pytest.fixture
@@ -296,12 +287,6 @@ def redis_connection():
 @pytest.fixture
 def thread_future():
     return concurrent.futures.Future()
-
-
-@pytest.fixture
-def tls_object():
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    return context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
 
 
 @pytest.fixture

@@ -19,13 +19,16 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian 12 packages, as root.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init # reaps the orphans of the processes that tests kill
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
           fetch-depth: 0 # a test runs the released client
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -46,6 +49,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - run: python -m pip install --editable ".[test]"
       - run: python -m pytest -q -n auto --dist worksteal -m "not integration"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol, TypeAlias
@@ -113,8 +112,6 @@ def _lz4_decode(new: Callable[[], _Decompressor], body: Any, max_size: int) -> b
 
 # RFC 8878, 3.1.1.1.2: decoders should support windows of up to 8 MiB.
 _MIN_ZSTD_WINDOW_LOG = 23
-# A block is at most 128 KiB of output (RFC 8878, 3.1.1.2.3) from at least 4 bytes of input.
-_ZSTD_MAX_RATIO = 128 * 1024 // 4
 
 
 def _window_log(max_size: int) -> int:
@@ -128,28 +125,10 @@ def _check_declared_size(size: int, max_size: int) -> None:
         raise OutputTooLarge(max_size)
 
 
-def _stdlib_zstd_decode(module: Any, body: Any, max_size: int) -> bytes:
+def _zstd_decode(module: Any, body: Any, max_size: int) -> bytes:
     _check_declared_size(module.get_frame_info(body).decompressed_size or 0, max_size)
     options = {module.DecompressionParameter.window_log_max: _window_log(max_size)}
     return _decode_once(module.ZstdDecompressor(options=options), body, max_size)
-
-
-def _zstandard_decode(module: Any, body: Any, max_size: int) -> bytes:
-    """Decompress with the `zstandard` package, in small pieces since it has no output limit."""
-    _check_declared_size(module.frame_content_size(body), max_size)
-    context = module.ZstdDecompressor(max_window_size=1 << _window_log(max_size))
-    decompressor = context.decompressobj()
-    parts: list[bytes] = []
-    size = offset = 0
-    view = memoryview(body)
-    while offset < len(view) and not decompressor.eof and size <= max_size:
-        # Feed only as much as cannot expand past the limit, but at least 64 bytes to make progress.
-        piece = max((max_size - size) // _ZSTD_MAX_RATIO, 64)
-        parts.append(decompressor.decompress(view[offset : offset + piece]))
-        size += len(parts[-1])
-        offset += piece
-    unused = decompressor.unused_data or bytes(view[offset : offset + 1])
-    return _checked(b"".join(parts), max_size, decompressor.eof, unused)
 
 
 # --- brotli --------------------------------------------------------------------------------------
@@ -165,12 +144,12 @@ def _brotli_decode(new: Callable[[], Any], body: Any, max_size: int) -> bytes:
 # --- Codec packages, imported on first use -------------------------------------------------------
 
 
-def _import_first(names: tuple[str, ...], extra: str) -> Any:
-    for name in names:
-        with suppress(ImportError):
-            return import_module(name)
-    hint = install_command(extra) if extra else "use a Python build that includes it"
-    raise CodecNotInstalled(f"the package {names[-1]} is missing: {hint}")
+def _import(name: str, extra: str) -> Any:
+    try:
+        return import_module(name)
+    except ImportError:
+        hint = install_command(extra) if extra else "use a Python build that includes it"
+        raise CodecNotInstalled(f"the package {name} is missing: {hint}") from None
 
 
 def _load_zlib() -> Functions:
@@ -178,12 +157,12 @@ def _load_zlib() -> Functions:
 
 
 def _load_bz2() -> Functions:
-    bz2 = _import_first(("bz2",), "")
+    bz2 = _import("bz2", "")
     return bz2.compress, lambda body, limit: _decode_once(bz2.BZ2Decompressor(), body, limit)
 
 
 def _load_lzma() -> Functions:
-    lzma = _import_first(("lzma",), "")
+    lzma = _import("lzma", "")
 
     def decode(body: Any, max_size: int) -> bytes:
         # lzma allocates its dictionary before producing output, and a header may request 4 GiB.
@@ -194,19 +173,17 @@ def _load_lzma() -> Functions:
 
 
 def _load_lz4() -> Functions:
-    frame = _import_first(("lz4.frame",), "lz4")
+    frame = _import("lz4.frame", "lz4")
     return frame.compress, partial(_lz4_decode, frame.LZ4FrameDecompressor)
 
 
 def _load_zstd() -> Functions:
-    # Try the standard library (3.14), then its backport, which Kombu uses, then `zstandard`.
-    module = _import_first(("compression.zstd", "backports.zstd", "zstandard"), "zstd")
-    decode = _stdlib_zstd_decode if hasattr(module, "get_frame_info") else _zstandard_decode
-    return module.compress, partial(decode, module)
+    zstd = _import("compression.zstd", "")
+    return zstd.compress, partial(_zstd_decode, zstd)
 
 
 def _load_brotli() -> Functions:
-    brotli = _import_first(("brotli",), "brotli")
+    brotli = _import("brotli", "brotli")
     if not hasattr(brotli.Decompressor, "can_accept_more_data"):
         raise CodecNotInstalled(
             f"brotli older than 1.2 cannot limit its output: {install_command('brotli')}"

@@ -45,9 +45,4 @@ def is_exiting() -> bool:
     return not threading.main_thread().is_alive()
 
 
-def forbids_threads(error: RuntimeError) -> bool:
-    """Return whether a thread did not start because of the exit, as on Python 3.12.0 to 3.12.2."""
-    return "interpreter shutdown" in str(error)
-
-
 atexit.register(_AfterExitFunctions())

@@ -16,7 +16,6 @@ REQUIREMENTS = {
     "redis": ("redis>=5.1,<9",),
     "sqs": ("boto3>=1.36",),
     "yaml": ("PyYAML>=6.0.1",),
-    "zstd": ("zstandard>=0.22",),
 }
 """Copied from pyproject.toml, because a frozen program has no package metadata."""
 

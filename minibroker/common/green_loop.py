@@ -11,13 +11,11 @@ import asyncio
 import os
 import select
 import selectors
-import sys
 import threading
 from functools import cache
 from importlib import import_module
 from typing import Any
 
-TASK_IS_PER_THREAD = sys.version_info >= (3, 14)
 _swapped_out: dict[object, tuple[asyncio.AbstractEventLoop | None, object]] = {}
 """By greenlet: its loop and task while it is suspended, and the thread's others while it runs."""
 
@@ -75,8 +73,8 @@ def _swap(greenlet: object) -> None:
 
 
 def _swap_task(loop: asyncio.AbstractEventLoop | None, task: object) -> object:
-    """Replace the running loop's current task, which Python 3.14 also stores per thread."""
-    if loop is None or not TASK_IS_PER_THREAD:
+    """Replace the running loop's current task, which Python also stores per thread."""
+    if loop is None:
         return None
     return vars(asyncio.tasks)["_swap_current_task"](loop, task)
 

@@ -177,7 +177,7 @@ class _Delay:
             _leave_profiling_and_run_delayed(current)
         except BaseException as error:
             _hide_own_frames(error)
-            if sys.version_info >= (3, 12) and callable(tracer) and _is_returning(frame):
+            if callable(tracer) and _is_returning(frame):
                 tracer(frame, "call", None)  # a second "return" follows, which would upset coverage
             raise
 

@@ -66,8 +66,8 @@ class _Call(Generic[T]):
 class LoopThread:
     """An event loop that runs until it is closed or garbage-collected, or until the exit.
 
-    Thread-safe. A signal handler may raise at any point of a method, so callers hold no lock: on
-    Python 3.14, its exception can leak one even from a `with` statement.
+    Thread-safe. A signal handler may raise at any point of a method, so callers hold no lock: its
+    exception can leak one even from a `with` statement.
     """
 
     def __init__(self, name: str, clean_up: CleanUp | None = None) -> None:
@@ -93,9 +93,6 @@ class LoopThread:
         call: _Call[T] = _Call(coroutine, threading.Lock(), new_queue())
         try:
             if is_running := runner.is_running():
-                if runner.is_threadless:
-                    with runner.turn:
-                        return runner.loop.run_until_complete(coroutine)
                 call_soon_unless_closed(runner.loop, runner.start_task, call)
             is_too_late = (runner.is_stopped or not is_running) and call.claim.acquire(False)
             outcome = None if is_too_late else call.done.get()
@@ -120,9 +117,8 @@ class LoopThread:
         runner = self._runner
         runner.stop()
         if runner.pid == os.getpid() and not exits.has_exited:
-            if not runner.is_threadless:
-                runner.cleaned_up.wait()
-            runner.join(CLOSE_TIMEOUT)
+            runner.cleaned_up.wait()
+            runner.thread.join(CLOSE_TIMEOUT)
 
 
 class _Runner:
@@ -132,9 +128,6 @@ class _Runner:
         # asyncio imports and logs here, so an interrupt could leak a global lock.
         self.loop, self.pid = threads.call("minibroker-setup", _new_loop), os.getpid()
         self.is_stopped = False
-        self.is_threadless = False
-        """Whether the callers take turns to run the loop, because the exit forbids new threads."""
-        self.turn = threading.RLock()
         self.cleaned_up = threads.Latch()
         self.clean_up, self._stop_requested = clean_up, asyncio.Event()
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -145,13 +138,8 @@ class _Runner:
     def start(self) -> None:
         try:
             threads.start(self.thread)
-        except RuntimeError as error:
-            if not exits.forbids_threads(error):
-                raise
-            self.is_threadless = True
-            _runners.add(self)
         finally:
-            if self.thread.ident is None and not self.is_threadless:
+            if self.thread.ident is None:
                 self.loop.close()
 
     def stop(self) -> None:
@@ -163,14 +151,6 @@ class _Runner:
         except BaseException:  # an interrupt must not leave the loop running
             call_soon_unless_closed(self.loop, self._stop_requested.set)
             raise
-
-    def join(self, timeout: float) -> None:
-        if not self.is_threadless:
-            self.thread.join(timeout)
-            return
-        with self.turn:
-            if not self.loop.is_closed():
-                self._run()
 
     def start_task(self, call: _Call[Any]) -> None:
         if self.is_stopped or not call.claim.acquire(False):
@@ -228,7 +208,7 @@ def _end_all(with_clean_up: bool) -> None:
             continue
         if runner.pid == os.getpid():
             runner.stop()
-            runner.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
+            runner.thread.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
         if not runner.loop.is_closed():  # the tasks are destroyed unfinished
             runner.loop.set_exception_handler(lambda *_: None)
 

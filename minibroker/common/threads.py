@@ -1,7 +1,7 @@
 """Starts and awaits threads, although a signal handler may raise or the process may be exiting.
 
 `threading` does not allow for the former. An exception in `Thread.start` or `Event.wait` can leak a
-lock, and one in `Thread.is_alive` or `join` marks a running thread as ended on Python 3.11.
+lock.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from contextvars import copy_context
 from queue import Empty, SimpleQueue
 from typing import TypeVar
 
-from . import exits
 from .green import new_queue
 
 T = TypeVar("T")
@@ -87,9 +86,7 @@ def call(name: str, function: Callable[[], T]) -> T:
     thread = threading.Thread(target=run, name=name, daemon=True)
     try:
         start(thread)
-    except RuntimeError as error:
-        if not exits.forbids_threads(error):
-            raise
+    except PythonFinalizationError:
         return function()
     thread.join()
     if errors:
@@ -113,8 +110,6 @@ def submit(name: str, function: Callable[[], T]) -> Future[T]:
 
     try:
         threading.Thread(target=run, name=name, daemon=True).start()
-    except RuntimeError as error:
-        if not exits.forbids_threads(error):
-            raise
+    except PythonFinalizationError:
         run()
     return future

@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ..clock import ManualClock
-from ..common import exits
 from ..common.failures import logger
 from ..common.file_urls import data_directory
 from ..common.interrupts import uninterruptible
@@ -70,9 +69,7 @@ class DirectoryOperations(BrokerBase):
         try:
             if not is_manual:
                 durability.committer.start()
-        except RuntimeError as error:
-            if not exits.forbids_threads(error):
-                raise
+        except PythonFinalizationError:
             durability.committer.stop()  # The callers commit instead.
         finally:
             self._durability = durability  # From now on the timer thread commits, too.

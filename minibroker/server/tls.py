@@ -212,7 +212,7 @@ class _Handshake(ssl.SSLObject):
         depth, certificate = context.policy.depth, self.getpeercert(binary_form=True)
         if depth is None or certificate is None:
             return
-        chain = self._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # public from 3.13
+        chain = self.get_verified_chain()
         if chain and len(chain) <= depth + 2:  # the client's own certificate and the root CA
             context._within_depth.add(certificate)
         elif chain or certificate not in context._within_depth:  # a resumed session has no chain

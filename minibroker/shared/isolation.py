@@ -19,9 +19,7 @@ KEPT_VARIABLES = frozenset({
     "PYTHONUTF8",
 })  # fmt: skip
 """The `PYTHON*` variables that describe the installation or the encoding of file names."""
-DEPENDENCIES = frozenset({
-    "anyio", "lz4", "msgpack", "regex", "sortedcontainers", "starlette", "zstandard",
-})  # fmt: skip
+DEPENDENCIES = frozenset({"anyio", "lz4", "msgpack", "regex", "sortedcontainers", "starlette"})
 """The packages that identify a library directory even if its metadata was removed."""
 FATAL_LIMITS = "RLIMIT_AS", "RLIMIT_CPU", "RLIMIT_DATA", "RLIMIT_FSIZE"
 """The resource limits that a long-running broker may reach, and that are normally not set."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .plugin_state import HAS_PASSED, IS_SUPPORTED, SHARED
+from .plugin_state import HAS_PASSED, SHARED
 
 if TYPE_CHECKING:
     from minibroker_client import Connection
@@ -28,12 +28,6 @@ REAL = "--minibroker-real"
 
 def _fixture_module(config: pytest.Config) -> Any:
     """Return the module that implements the fixtures, for MiniBroker or for a real broker."""
-    if not IS_SUPPORTED:
-        pytest.fail(
-            f"MiniBroker's fixtures require pytest 7.0 or later, but this is {pytest.__version__}. "
-            "Upgrade pytest, or use minibroker.testing.TestBroker in a fixture of your own.",
-            pytrace=False,
-        )
     if config.getoption(REAL):
         from .real import pytest_option  # noqa: PLC0415 -- lazy import
 
@@ -195,7 +189,7 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
     )
     name = next((each for each in ("broker_vhost", "broker_server") if each in used), "")
     if has_own or not name:
-        shared = request.config.stash.get(SHARED, None) if IS_SUPPORTED else None
+        shared = request.config.stash.get(SHARED, None)
         is_redirected = shared is not None and shared.serves_localhost
         name = "broker_server" if is_redirected and not has_own else "broker_kit"
     consumers = request.getfixturevalue(name).consumers()

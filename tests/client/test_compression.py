@@ -9,6 +9,7 @@ import sys
 import threading
 import tracemalloc
 import zlib
+from compression import zstd
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -156,8 +157,7 @@ def streamed(kind: str, size: int) -> bytes:
     """Compress `size` zero bytes, omitting the optional content size from a zstd header."""
     if kind != "zstd":
         return compress(bytes(size), kind)[0]
-    zstandard = pytest.importorskip("zstandard")
-    packer = zstandard.ZstdCompressor().compressobj()
+    packer = zstd.ZstdCompressor()
     return b"".join([*(packer.compress(bytes(MIB)) for _ in range(size // MIB)), packer.flush()])
 
 
@@ -240,42 +240,6 @@ def test_a_zstd_window_larger_than_any_result_is_not_allocated() -> None:
         decompress(frame, "zstd", max_size=MIB)
 
 
-# --- the zstandard package -----------------------------------------------------------------------
-
-
-@pytest.fixture
-def zstandard() -> Any:
-    return pytest.importorskip("zstandard")
-
-
-def test_the_zstandard_package_enforces_the_same_rules(
-    zstandard: Any, bombs: dict[str, bytes]
-) -> None:
-    decode = partial(codecs._zstandard_decode, zstandard)
-    body = bytes(range(256)) * 5000
-    packed = zstandard.compress(body)
-    assert decode(packed, len(body)) == body
-    assert decode(memoryview(packed), DEFAULT_MAX_SIZE) == body
-    for corrupt in (packed[:-1], packed + b"\0", packed + packed, packed + b"x" * 9000):
-        with pytest.raises(
-            ValueError, match=r"the compressed data (is truncated|has trailing bytes)"
-        ):
-            decode(corrupt, DEFAULT_MAX_SIZE)
-    bomb = bombs.setdefault("zstd", streamed("zstd", 20 * MIB))
-    assert peak_memory_of_rejection(partial(decode, bomb, MIB)) < 12 * MIB
-
-
-def test_the_older_zstd_package_is_used_when_it_is_the_only_one(
-    zstandard: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "compression.zstd", None)
-    monkeypatch.setitem(sys.modules, "backports.zstd", None)
-    encoder, decoder = codecs._load_zstd()
-    assert decoder(encoder(b"spam"), 4) == b"spam"
-    with pytest.raises(zstandard.ZstdError, match="too much memory"):
-        decoder(bytes.fromhex("28b52ffd 00 80 010000"), MIB)
-
-
 # --- the registry --------------------------------------------------------------------------------
 
 
@@ -319,11 +283,7 @@ def test_an_unknown_compression_is_named_in_the_error() -> None:
 @pytest.mark.parametrize(
     ("loader", "hidden", "text"),
     [
-        (
-            codecs._load_zstd,
-            ["compression.zstd", "backports.zstd", "zstandard"],
-            r'zstandard is missing: pip install "zstandard>=',
-        ),
+        (codecs._load_zstd, ["compression.zstd"], "zstd is missing: use a Python build that"),
         (codecs._load_brotli, ["brotli"], r'pip install "brotli>='),
         (codecs._load_lzma, ["lzma"], "lzma is missing: use a Python build that includes it"),
     ],

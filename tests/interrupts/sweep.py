@@ -54,8 +54,7 @@ class Run:
         except BaseException as error:
             if not self.is_valid:
                 raise
-            is_relabelled = type(error) is type(self.error) and "codec failed" in str(error)  # 3.11
-            if error is not self.error and not is_relabelled:
+            if error is not self.error:
                 self.fault = f"the interrupt became {error!r}"
         else:
             self.is_valid &= not (self._is_immediate and self._was_ignored)

@@ -386,13 +386,13 @@ def test_profile_function_is_kept_and_prevents_the_delay(protected, change, step
     assert steps == []
 
 
-def test_cprofile_continues_and_prevents_the_delay_only_on_python_3_11(protected, change, steps):
+def test_cprofile_continues_and_does_not_prevent_the_delay(protected, change, steps):
     with cProfile.Profile() as profile:
         with pytest.raises(Interrupt):
             protected(change)
         wait(lambda: None)
     assert wait.__code__ in [each.code for each in profile.getstats()]
-    assert steps == ["changed"] * (sys.version_info >= (3, 12))
+    assert steps == ["changed"]
 
 
 def test_trace_function_is_kept_and_receives_one_return_per_call(protected, change, steps):

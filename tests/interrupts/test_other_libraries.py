@@ -4,7 +4,6 @@ The full tier also runs each program without a broker, which proves that the exp
 """
 
 import json
-import sys
 
 import pytest
 
@@ -189,7 +188,7 @@ def test_ctrl_c_in_another_greenlet_waits_for_a_change_of_the_main_greenlet(tmp_
         for publish in lambda: orders.publish(pause), publish_after_a_pause:
             try:
                 publish()
-                green.sleep(0)  # since Python 3.12, frames that were suspended report no return
+                green.sleep(0)  # frames that were suspended report no return
             except KeyboardInterrupt:
                 print(orders.count())
     """
@@ -323,7 +322,7 @@ def test_pytest_timeout_fails_only_the_slow_tests(programs):
 
 
 @pytest.mark.sample("broker-ctrace", "broker-sysmon")
-@pytest.mark.parametrize("core", ["ctrace", "pytrace", *["sysmon"] * (sys.version_info >= (3, 14))])
+@pytest.mark.parametrize("core", ["ctrace", "pytrace", "sysmon"])
 def test_coverage_measures_every_line_and_branch_around_a_signal(programs, core):
     source = """
         import coverage

@@ -40,7 +40,7 @@ def test_each_job_that_was_sent_runs_once(store, tmp_path, alarm):
     worker = Worker(url)
     worker.handler("jobs")(lambda number: handled.update([number]))
 
-    def send_until_interrupted():  # on Python 3.14, an interrupt can escape a `try` around a loop
+    def send_until_interrupted():  # an interrupt can escape a `try` around a loop
         signal.setitimer(signal.ITIMER_REAL, delays.uniform(1e-5, 2e-3), REPEAT)
         for number in numbers:
             client.send("jobs", number)

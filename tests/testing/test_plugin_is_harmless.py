@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from ..support.installed import require_external
-
 pytest_plugins = ["pytester"]
 
 ROOT = Path(__file__).parents[2]
@@ -62,38 +60,14 @@ def run_pytest(python, directory, *arguments, before="pass"):
     return done.stdout + done.stderr
 
 
-def pytest_6():
-    return require_external("pytest-6", "bin/python")
-
-
-@pytest.mark.sample(1)
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    "python",
-    [
-        pytest.param(lambda: sys.executable, id="current"),
-        pytest.param(pytest_6, id="pytest 6", marks=pytest.mark.integration),
-    ],
-)
-def test_fixtures_of_an_earlier_plugin_are_not_replaced(tmp_path, python):
+def test_fixtures_of_an_earlier_plugin_are_not_replaced(tmp_path):
     (tmp_path / "own.py").write_text(OWN_PLUGIN)
     (tmp_path / "test_it.py").write_text(OWN_TESTS)
     plugins = "-p", "own", "-p", "minibroker.testing.plugin"
-    output = run_pytest(python(), tmp_path, *plugins, "-W", "error")
+    output = run_pytest(sys.executable, tmp_path, *plugins, "-W", "error")
     assert "\n1 failed, 2 passed in " in output, output
     assert "AssertionError: assert 'redis' is None" in output
-
-
-@pytest.mark.integration
-def test_pytest_6_explains_itself_only_when_a_fixture_is_requested(tmp_path):
-    (tmp_path / "test_it.py").write_text(
-        "def test_plain(): pass\n"
-        "def test_url(broker_url): pass\n"
-        "def test_shared(broker_vhost): pass\n"
-    )
-    output = run_pytest(pytest_6(), tmp_path, "-p", "minibroker.testing.plugin", "-W", "error")
-    assert "\n1 passed, 2 errors in " in output, output
-    assert output.count("\nMiniBroker's fixtures require pytest 7.0 or later, but this is 6.2") == 2
 
 
 @pytest.mark.integration

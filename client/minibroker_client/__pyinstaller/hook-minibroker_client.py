@@ -10,8 +10,8 @@ from PyInstaller.utils.hooks import collect_submodules, copy_metadata
 from minibroker_client.transport import GROUP
 
 LIBRARIES = (
-    "azure.identity", "azure.servicebus", "boto3", "brotli", "lz4.frame", "msgpack", "nats",
-    "pickle", "psycopg", "pymongo", "redis", "yaml", "zstandard",
+    "azure.identity", "azure.servicebus", "boto3", "brotli", "compression.zstd", "lz4.frame",
+    "msgpack", "nats", "pickle", "psycopg", "pymongo", "redis", "yaml",
 )  # fmt: skip
 """Optional libraries that are imported when a URL, serializer or compression codec needs them."""
 

@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import logging
 import os
-import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import cached_property, partial
@@ -88,15 +87,6 @@ class Pending(Coroutine[Any, Any, T]):
     def close(self) -> None:
         """Abandon the attempt to open."""
         self._coroutine.close()
-
-
-def mark_coroutine_function(function: F) -> F:
-    """Mark a function that returns a `Pending`, so that `unittest.mock` makes it awaitable."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return function
 
 
 class Connection:
@@ -202,7 +192,7 @@ class Connection:
         """The channels that are open, or that will be restored with the connection."""
         return {cast("Channel", each.facade) for each in self._lifecycle.channels()}
 
-    @mark_coroutine_function
+    @inspect.markcoroutinefunction  # so that `unittest.mock` makes it awaitable
     def channel(self, confirm: bool = True) -> Pending[Channel]:
         """Open a channel. Await the result, or use it in `async with` to close it afterwards.
 

@@ -20,8 +20,8 @@ CANCEL_TIMEOUT = 5.0
 async def result_of(future: asyncio.Future[T]) -> T:
     """Await a future, which keeps running if the calling task is cancelled.
 
-    From Python 3.14, `asyncio.shield` would report any later error of the future to the loop's
-    exception handler, even an expected one such as a lost connection.
+    `asyncio.shield` would report any later error of the future to the loop's exception handler,
+    even an expected one such as a lost connection.
     """
     if not future.done():
         await asyncio.wait([future])

@@ -50,7 +50,7 @@ def check_names(driver: object) -> None:
 def check_forwarding(driver: object) -> None:
     """Raise `TypeError` if a driver provides an optional member only through `__getattr__`.
 
-    Since Python 3.12, `isinstance` does not find such a member, so the driver would lose abilities.
+    `isinstance` does not find such a member, so the driver would lose abilities.
     """
     if not hasattr(driver, "__getattr__"):
         return

@@ -68,11 +68,8 @@ class BackgroundThread:
                 self._thread = threading.Thread(
                     target=self._run, name="minibroker-background", daemon=True
                 )
-                try:
+                with suppress(PythonFinalizationError):  # `flush_at_exit` follows soon
                     self._thread.start()
-                except RuntimeError as error:
-                    if not exits.forbids_threads(error):  # otherwise `flush_at_exit` follows soon
-                        raise
         self._register_multiprocessing_finalizer()
         self.wake()
 

@@ -224,7 +224,7 @@ class SocketConnection(ConnectionExtras):
         self._wire.interrupt()
 
     def release_leaked_locks(self) -> None:
-        """Release the locks that an interrupt has leaked from a `with`, as it can on Python 3.14.
+        """Release the locks that an interrupt has leaked from a `with`.
 
         The calling thread must not be inside another call on this connection.
         """

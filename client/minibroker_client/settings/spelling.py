@@ -21,8 +21,8 @@ KOMBU_ARGUMENT_HINTS = {
 def suggest_keywords(init: Callable[P, None]) -> Callable[P, None]:
     """Decorate a constructor so that an unknown keyword argument suggests the intended one.
 
-    Python does this itself only from 3.13. The wrapper adds a call, so it is not used on functions
-    that run for every message.
+    Python's own suggestion lacks the advice on Kombu's arguments. The wrapper adds a call, so it is
+    not used on functions that run for every message.
     """
 
     @wraps(init)

@@ -70,5 +70,5 @@ def has_job_ended_the_loop() -> bool:
         return False
     for frame, _ in walk_tb(error.__traceback__):
         if isinstance(callback := frame.f_locals.get("self"), asyncio.Handle):
-            return callback._context.get(current_run) is not None  # type: ignore[attr-defined]  # `get_context` from Python 3.12 on
+            return callback.get_context().get(current_run) is not None
     return isinstance(error, SystemExit)  # a native event loop does not reveal the task

@@ -493,7 +493,7 @@ class MQTTConnection(ServerConnection):
 
     def take(self) -> list[Piece]:
         """Return and clear the pending output, and let the sender produce more."""
-        pieces = ServerConnection.take(self)  # faster than `super()` before Python 3.12
+        pieces = super().take()
         session = self.session
         if session is not None:
             sender = session.sender

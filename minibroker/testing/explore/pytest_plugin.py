@@ -32,7 +32,6 @@ from .pytest_baseline import (
 from .pytest_runs import (
     ItemRunner,
     collect_garbage,
-    garbage_collection_disabled,
     is_unexpected_pass,
 )
 from .pytest_summary import headline, shorten_failures
@@ -274,8 +273,7 @@ class ExplorationPlugin:
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, call: pytest.CallInfo[Any]) -> Generator[None, Any, None]:
         """Pass the outcome of each phase to the runner."""
-        with nullcontext() if self._runner is None else garbage_collection_disabled():
-            outcome = yield
+        outcome = yield
         if self._runner is not None and not outcome.excinfo:
             self._runner.on_result(call, outcome.get_result())
 

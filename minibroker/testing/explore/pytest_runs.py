@@ -239,7 +239,7 @@ class ItemRunner:
 def _cancel_tasks_on_close(loop: Any) -> None:
     """Make a loop cancel its tasks when it is closed, as `asyncio.run` does.
 
-    A failed test skips its clean-up. Python 3.11 can crash at exit while it finalizes those tasks.
+    A failed test skips its clean-up. Its tasks would be destroyed while they are pending.
     """
 
     def close() -> None:
@@ -283,22 +283,6 @@ def _without_side_effect_warnings() -> Iterator[None]:
         for category in SIDE_EFFECT_WARNINGS:
             warnings.simplefilter("ignore", category)
         yield
-
-
-@contextmanager
-def garbage_collection_disabled() -> Iterator[None]:
-    """Keep finalizers from running while pytest formats a failure.
-
-    The finalizer of a failed asyncio task formats a traceback. Both parse source code, and nesting
-    that raises `SystemError` in Python 3.11 (https://github.com/python/cpython/issues/106905).
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def collect_garbage() -> None:

@@ -9,7 +9,6 @@ sleeping thread is in the middle of some work is inferred from its stack.
 from __future__ import annotations
 
 import asyncio
-import gc
 import inspect
 import os
 import sys
@@ -61,36 +60,12 @@ def wait_until_idle(timeout: float, initial_delay: float = 0.0) -> bool:
     return True
 
 
-_gc_lock = threading.Lock()
-"""Held by the thread that has disabled garbage collection."""
-
-
 def current_frames() -> dict[int, FrameType]:
     """Return the current frame of each thread and suspended greenlet, by thread ID."""
     green = greenlets()
     if green is None:
-        return _thread_frames()
-    return green.frames() if patches_threads() else green.frames() | _thread_frames()
-
-
-def _thread_frames() -> dict[int, FrameType]:
-    """Return the current frame of each thread, by thread ID.
-
-    Garbage collection is disabled during the call. Python 3.11 holds a lock here that a finalizer
-    may need, which would deadlock (https://github.com/python/cpython/issues/106883).
-    """
-    # Use a timeout: the holder may be a thread that a signal has interrupted, or one that does not
-    # exist in a forked process.
-    held = _gc_lock.acquire(timeout=0.1)
-    collects = gc.isenabled()
-    gc.disable()
-    try:
         return sys._current_frames()
-    finally:
-        if collects:
-            gc.enable()
-        if held:
-            _gc_lock.release()
+    return green.frames() if patches_threads() else green.frames() | sys._current_frames()
 
 
 def has_no_other_threads() -> bool:

@@ -235,7 +235,7 @@ def test_a_signal_handler_can_publish_with_a_timeout_during_a_backend_call(clien
 
 def test_a_publish_with_a_timeout_works_if_no_thread_can_be_started(client, backend, monkeypatch):
     def fail(_):
-        raise RuntimeError("can't create new thread at interpreter shutdown")
+        raise PythonFinalizationError("can't create new thread at interpreter shutdown")
 
     monkeypatch.setattr(threading.Thread, "start", fail)
     publish(client, b"1", TIMEOUT)

@@ -225,7 +225,7 @@ CANCELLED_CALLS = {
 @pytest.mark.parametrize("recover", [False, True])
 @pytest.mark.parametrize("name", CANCELLED_CALLS)
 def test_a_loss_after_a_cancelled_call_reports_nothing_to_the_loop(client, endpoint, recover, name):
-    """From Python 3.14, `asyncio.shield` reports the error of a future that nothing awaits."""
+    """`asyncio.shield` reports the error of a future that nothing awaits."""
     connection = client.connect(endpoint, recover)
     channel = connection.channel(confirm=True)
     channel.declare_queue("q")

@@ -1,7 +1,4 @@
-"""Annotations with names that only type checkers import, or that are defined later.
-
-From Python 3.14, such a name needs no quotes. Earlier versions run these tests with quotes.
-"""
+"""Annotations with names that only type checkers import, or that are defined later."""
 
 import sys
 from textwrap import dedent
@@ -18,22 +15,22 @@ IMPORTS = """
 import dataclasses, functools, typing
 """
 HANDLERS = {
-    "function": "def handle(body: `Missing[int]`) -> `Missing`: return body",
-    "coroutine": "async def handle(body: `missing.Name | None`): return body",
-    "missing attribute": "def handle(body: `typing.Missing`): return body",
-    "stub-only generic": "def handle(body: `int[str]`): return body",
+    "function": "def handle(body: Missing[int]) -> Missing: return body",
+    "coroutine": "async def handle(body: missing.Name | None): return body",
+    "missing attribute": "def handle(body: typing.Missing): return body",
+    "stub-only generic": "def handle(body: int[str]): return body",
     "partial": """
-        def first(body: `Missing`, other: `Missing`): return body
+        def first(body: Missing, other: Missing): return body
         handle = functools.partial(first, other=1)
     """,
     "decorated": """
         @functools.cache
-        def cached(body: `Missing`): return body
+        def cached(body: Missing): return body
         handle = functools.wraps(cached)(lambda body: cached(body))
     """,
     "callable object": """
         class Handler:
-            def __call__(self, body: `Missing`): return body
+            def __call__(self, body: Missing): return body
         handle = Handler()
     """,
 }
@@ -48,12 +45,11 @@ BASES = {
 
 @pytest.fixture
 def load(monkeypatch):
-    """Return a function that runs source code as a module, with annotations between backticks."""
+    """Return a function that runs source code as a module."""
 
     def run(source):
         monkeypatch.setitem(sys.modules, "application", module := ModuleType("application"))
-        quote = "" if sys.version_info >= (3, 14) else '"'
-        exec(IMPORTS + dedent(source).replace("`", quote), vars(module))
+        exec(IMPORTS + dedent(source), vars(module))
         return module
 
     return run
@@ -66,7 +62,7 @@ def order_source(request, monkeypatch, base):
     if (other := "pydantic" if library == "msgspec" else "msgspec") == base:
         pytest.skip(f"requires {other}")
     monkeypatch.setitem(sys.modules, other, None)
-    return BASES[base] + "\n    count: `Count`\n"
+    return BASES[base] + "\n    count: Count\n"
 
 
 @pytest.mark.parametrize("source", HANDLERS.values(), ids=HANDLERS)
@@ -79,7 +75,7 @@ def test_handler_runs_without_resolving_its_annotations(load, source):
 
 
 def test_parameters_of_such_a_handler_are_still_checked(load):
-    callback = load("def callback(body: `Missing`, message: `Missing`): ...").callback
+    callback = load("def callback(body: Missing, message: Missing): ...").callback
     with pytest.raises(TypeError, match="must take one argument"):
         Worker("memory://").handler("jobs")(callback)
     assert accepts_argument(callback, "message")
@@ -106,7 +102,6 @@ def test_body_type_with_a_name_that_is_defined_later_is_validated(load, order_so
                 client.call("jobs", body("many"))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="requires the `type` statement")
 def test_alias_of_an_undefined_name_is_rejected(load):
     with pytest.raises(TypeError, match=r"cannot validate.*Count"):
         Worker("memory://").handler("jobs", body_type=load("type Counts = list[Count]").Counts)(

@@ -24,9 +24,8 @@ RERUN_IF_FLAKY = (
     "--reruns=2",
     "--only-rerun=Timeout",
     "--only-rerun=not all publishes were completed",
-    "--only-rerun=AST constructor recursion depth mismatch",  # python/cpython#106905
 )
-"""Options that rerun a test if its timeout is too short for a busy machine, or CPython fails."""
+"""Options that rerun a test if its timeout is too short for a busy machine."""
 
 Environment = Callable[[str, int], dict[str, str]]
 """Returns the environment variables for a broker's host and port."""

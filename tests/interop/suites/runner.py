@@ -53,9 +53,6 @@ def run_tests(
     """Run pytest in a source tree and return the results. The report is stored in `directory`."""
     report = directory / "report.xml"
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--junitxml={report}"]
-    # Other traceback styles parse the source. On Python 3.11.7, that crashes pytest with a
-    # SystemError if a finalizer formats another traceback meanwhile (python/cpython#106905).
-    command.append("--tb=native")
     output = subprocess.run(
         [*command, *arguments],
         cwd=source,

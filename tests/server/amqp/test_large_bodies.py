@@ -81,7 +81,7 @@ def test_a_body_is_copied_three_times_from_socket_to_socket(
             client.deliver_reads(data, largest_read)
             run_iteration(server)
 
-        allocated_in_large_blocks(send)  # from Python 3.12, tracing new code allocates too
+        allocated_in_large_blocks(send)  # tracing new code allocates too
         assert [each.body for each in client.read()] == [body]
         assert allocated_in_large_blocks(send) < 3.2 * size
         assert [each.body for each in client.read()] == [body]

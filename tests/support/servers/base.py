@@ -91,10 +91,7 @@ class Server:
         """Freeze the server with SIGSTOP. Its sockets accept data, but it does not reply."""
         os.killpg(self.pid, signal.SIGSTOP)
         # The signal is asynchronous. WNOWAIT leaves an exit status for `Popen` to collect.
-        if hasattr(os, "waitid"):
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        else:  # macOS before Python 3.13
-            os.waitpid(self.pid, os.WUNTRACED)
+        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """Resume a paused server."""

@@ -145,21 +145,3 @@ def test_incremental_work_progresses_even_if_the_lock_is_slow(monkeypatch) -> No
 
 
 # -- Inspecting other threads' stacks
-
-
-@pytest.fixture
-def collecting(request: pytest.FixtureRequest) -> bool:
-    was = gc.isenabled()
-    (gc.enable if request.param else gc.disable)()
-    yield request.param
-    (gc.enable if was else gc.disable)()
-
-
-@pytest.mark.parametrize("collecting", [True, False], indirect=True)
-def test_garbage_collection_is_disabled_while_listing_frames(monkeypatch, collecting: bool) -> None:
-    seen = []
-    frames = sys._current_frames
-    monkeypatch.setattr(sys, "_current_frames", lambda: (seen.append(gc.isenabled()), frames())[1])
-    assert threading.get_ident() in current_frames()
-    assert seen == [False]
-    assert gc.isenabled() == collecting

@@ -63,6 +63,5 @@ def argument_for(handler: Handler, message: IncomingMessage) -> Any:
 
 
 def _is_cancellation(error: BaseException) -> bool:
-    # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
     task = asyncio.current_task() if isinstance(error, asyncio.CancelledError) else None
     return task is not None and task.cancelling() > 0

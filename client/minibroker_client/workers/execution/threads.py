@@ -131,11 +131,6 @@ def _resolve(future: Future[Any], function: Callable[[], Any]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(function())
-        except StopIteration as error:  # before Python 3.12, the awaiting task would never resume
-            failure = RuntimeError("the function raised StopIteration")
-            failure.__cause__ = error
-            future.set_exception(failure)
-            del future, failure
         except BaseException as error:  # noqa: BLE001 -- raised by the future
             future.set_exception(error)
             del future  # the error's traceback refers to this frame
