@@ -14,11 +14,11 @@ from collections.abc import Callable, Collection
 from datetime import timedelta
 from functools import cache, partial
 from pathlib import Path
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from .common.interrupts import uninterruptible
 
-Duration: TypeAlias = str | float | timedelta
+type Duration = str | float | timedelta
 """A string such as "1h30m", a number of seconds, or a `timedelta`. See `parse_duration`."""
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
@@ -113,7 +113,7 @@ def _boot_id() -> str | None:
             return _read_sysctl(b"kern.bootsessionuuid")
         if sys.platform == "linux":
             return Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip() or None
-    except (OSError, ImportError):
+    except OSError, ImportError:
         pass
     return None
 

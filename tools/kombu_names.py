@@ -157,7 +157,7 @@ def _parameters(function: Any) -> frozenset[str] | None:
     """Return a callable's parameter names, or None if they are unknown or it has `**kwargs`."""
     try:
         known = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if any(each.kind is each.VAR_KEYWORD for each in known):
         return None

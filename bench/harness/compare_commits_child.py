@@ -14,14 +14,14 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection, Queue, aio
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    Work: TypeAlias = Callable[[int], object]
+    type Work = Callable[[int], object]
 
 BODY = b"x" * 100
 TASK = {"id": 12345, "task": "orders.send", "args": [1, 2, 3], "to": "a" * 9}

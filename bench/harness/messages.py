@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from itertools import islice
 from random import Random
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 if TYPE_CHECKING:
@@ -18,14 +18,13 @@ if TYPE_CHECKING:
 
 __all__ = ["Batch", "Message", "as_blobs", "as_bytes", "as_dicts"]
 
-Message: TypeAlias = tuple[Any, dict[str, Any]]
+type Message = tuple[Any, dict[str, Any]]
 """A body, and its properties as keyword arguments of `Producer.publish`."""
-T = TypeVar("T")
 
 STATUSES = ("created", "paid", "shipped", "cancelled")
 
 
-class Batch(Generic[T]):
+class Batch[T]:
     """The messages of one turn. Call `renew` before the timing starts."""
 
     def __init__(self, source: Iterator[T], size: int) -> None:

@@ -160,7 +160,7 @@ def table(findings: Iterable[Result]) -> list[str]:
     """Format the results as the lines of a table."""
     rows = [HEADINGS, *(_row(finding) for finding in findings)]
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows]
     return [lines[0], "  ".join("-" * width for width in widths), *lines[1:]]
 
 

@@ -206,7 +206,7 @@ def drain_consumer(
 
 def _pull(
     consumer: Consumer, puller: Puller, limit: int | None, timeout: float | None
-) -> Generator[tuple[Any, Message], None, None]:
+) -> Generator[tuple[Any, Message]]:
     received: dict[int | None, tuple[Any, Queue]] = {}
 
     def keep(body: Any, message: Any) -> None:
@@ -242,7 +242,7 @@ def _pull(
 
 def _prefetch(
     consumer: Consumer, limit: int | None, timeout: float | None
-) -> Generator[tuple[Any, Message], None, None]:
+) -> Generator[tuple[Any, Message]]:
     buffer = consumer._buffer
     bodies: dict[Message, Any] = {}
 

@@ -279,7 +279,7 @@ def forwarded_codec(body: Any, header: object) -> str | None:
             decompress(bytes(body), str(header))
             return None
         return get_encoder(str(header))[1]
-    except (CompressionNotInstalled, DecompressedTooLarge):
+    except CompressionNotInstalled, DecompressedTooLarge:
         return None
     except DecodeError:
         return str(header)

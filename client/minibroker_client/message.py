@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from datetime import datetime
 from logging import Logger
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.wire.fields import IMMUTABLE_TYPES
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Message", "MessageProperties", "ReceivedMessage", "SettledMessage"]
 
-T = TypeVar("T")
 
 RECEIVED = "RECEIVED"
 SETTLED = frozenset({"ACK", "REJECTED", "REQUEUED"})
@@ -124,7 +123,7 @@ PAYLOAD_INPUTS = frozenset({"body", "content_encoding", "content_type"})
 """The attributes that the payload is decoded from. An application may change them beforehand."""
 
 
-class Lazy(Generic[T]):
+class Lazy[T]:
     """A descriptor that computes an attribute on first access by calling the method named `fill`.
 
     That method stores the value on the instance and returns it. Later reads are plain attribute

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import ItemsView, Iterator, MutableMapping
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 
@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 PoolT = TypeVar("PoolT", bound=Resource[Any])
-PoolKey: TypeAlias = Connection | tuple[object, ...]
+type PoolKey = Connection | tuple[object, ...]
 
 use_global_limit = -1
 """A `PoolGroup` limit that means "use the value from `set_limit`"."""
@@ -232,7 +232,7 @@ _groups: list[PoolGroup[Any]] = []
 _limit: int = 10
 
 
-def register_group(group: PoolGroup[PoolT]) -> PoolGroup[PoolT]:
+def register_group[PoolT: Resource[Any]](group: PoolGroup[PoolT]) -> PoolGroup[PoolT]:
     """Register a pool group, so that `set_limit` and `reset` apply to it.
 
     Args:

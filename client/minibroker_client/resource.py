@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from contextlib import ExitStack
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from minibroker.common.condition import Condition
 from minibroker.common.interrupts import (
@@ -19,10 +19,8 @@ from .exceptions import LimitExceeded
 
 __all__ = ["Resource"]
 
-T = TypeVar("T")
 
-
-class Resource(Generic[T]):
+class Resource[T]:
     """A thread-safe pool of at most `limit` resources, used through `acquire` and `release`.
 
     The most recently released resource is reused first. Without a limit (`None` or 0), resources

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Self, TypeAlias
+from typing import Any, Self
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
@@ -30,7 +30,7 @@ from ..recording.playback import VHostTopology
 from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
 
-Route: TypeAlias = tuple[str, str]
+type Route = tuple[str, str]
 """A message's exchange and routing key."""
 MAX_UNCONFIRMED = 1000
 """The maximum number of unconfirmed messages."""

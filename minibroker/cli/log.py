@@ -12,7 +12,6 @@ import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
-from typing import TypeAlias
 
 from ..common.file_urls import directory_of
 from ..errors import LogError, LogLocked, LogVersionUnknown
@@ -22,7 +21,7 @@ from ..storage.inspection.dump import BODY_BYTES
 from ..storage.segments.filesystem import FileSystem
 from . import count
 
-Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]
+type Command = Callable[[FileSystem, argparse.Namespace], int]
 
 EXIT_OK, EXIT_CORRUPT, EXIT_UNREADABLE = 0, 1, 2
 

@@ -9,7 +9,7 @@ import argparse
 import os
 import sys
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from ..container import compose
 from ..node.option_error import OptionError
@@ -17,7 +17,7 @@ from ..node.option_error import OptionError
 if TYPE_CHECKING:
     from ..container.description import Container
 
-Section: TypeAlias = Callable[[str], "argparse._ActionsContainer"]
+type Section = Callable[[str], "argparse._ActionsContainer"]
 """Returns the section of the help for an option, given its name without `--`."""
 
 

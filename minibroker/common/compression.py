@@ -10,11 +10,11 @@ import zlib
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from .extras import install_command
 
-Functions: TypeAlias = tuple[Callable[[Any], bytes], Callable[[Any, int], bytes]]
+type Functions = tuple[Callable[[Any], bytes], Callable[[Any, int], bytes]]
 """A codec's `compress(body)` and `decompress(body, max_size)` functions."""
 
 MIN_LZMA_MEMORY = 128 * 1024 * 1024

@@ -59,7 +59,7 @@ def _parameters(text: str) -> dict[str, str]:
     headers["content-type"] = text
     try:
         pairs: Sequence[tuple[str, str | tuple[str, ...]]] = headers.get_params([])[1:]
-    except (TypeError, ValueError):  # malformed RFC 2231 continuations, such as `a*0=x; a*=y`
+    except TypeError, ValueError:  # malformed RFC 2231 continuations, such as `a*0=x; a*=y`
         return {}
     # An RFC 2231 value is a tuple of its character set, language and text.
     return {name.lower(): value if isinstance(value, str) else value[2] for name, value in pairs}
@@ -70,6 +70,6 @@ def _is_charset(name: str | None) -> bool:
         return False
     try:
         "".encode(name)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return False
     return True

@@ -12,14 +12,13 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Hashable
 from contextlib import suppress
 from itertools import count, repeat
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 MAX_SCAN = 256
 """A queue of at most this many items is scanned instead of indexed."""
 
 
-class DeliveryIndex(Generic[T]):
+class DeliveryIndex[T]:
     """The items at the head of a deque, by key.
 
     `pop` and `holds` need no lock. The other methods must not run concurrently with each other or

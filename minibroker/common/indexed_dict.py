@@ -89,7 +89,7 @@ class IndexedDict(dict[K, V]):
         return type(self), (dict(self),)  # a copy must not share the indexes
 
 
-def _discard(index: dict[Hashable, dict[K, None]], group: Hashable, key: K) -> None:
+def _discard[K](index: dict[Hashable, dict[K, None]], group: Hashable, key: K) -> None:
     del index[group][key]
     if not index[group]:
         del index[group]

@@ -27,13 +27,12 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opname
 from operator import attrgetter
 from types import FrameType
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from .green import is_in_hub, patches_threads, suspended_main_frame
 from .real_time import monotonic
 
-F = TypeVar("F", bound=Callable[..., Any])
-Handler: TypeAlias = Callable[[int, FrameType | None], object]
+type Handler = Callable[[int, FrameType | None], object]
 MAX_DELAY = 5.0
 """Seconds after which a handler runs anyway, so that a call that hangs can be interrupted.
 
@@ -59,19 +58,19 @@ _delayed: dict[int, Handler] = {}
 # -- Marking code. A mark costs nothing per call. Of several marked calls, the innermost decides.
 
 
-def uninterruptible(function: F) -> F:
+def uninterruptible[F: Callable[..., Any]](function: F) -> F:
     """Mark a function whose steps belong together. A handler's exception follows its return."""
     _marks[id(function.__code__)] = True
     return function
 
 
-def uninterruptible_if_embedded(method: F) -> F:
+def uninterruptible_if_embedded[F: Callable[..., Any]](method: F) -> F:
     """Mark a client's method like `uninterruptible`, but only if `self._is_embedded` is true."""
     _marks[id(method.__code__)] = attrgetter("_is_embedded")
     return method
 
 
-def hands_over_if_embedded(method: F) -> F:
+def hands_over_if_embedded[F: Callable[..., Any]](method: F) -> F:
     """Mark a method like `uninterruptible_if_embedded` whose result the caller must release.
 
     A handler also waits for the caller's next call, which is inside its `with` or `try` block.
@@ -80,7 +79,7 @@ def hands_over_if_embedded(method: F) -> F:
     return uninterruptible_if_embedded(method)
 
 
-def interruptible(function: F) -> F:
+def interruptible[F: Callable[..., Any]](function: F) -> F:
     """Mark a function that waits, or calls the application, within an `uninterruptible` one."""
     _marks[id(function.__code__)] = False
     return function

@@ -10,15 +10,14 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 from weakref import finalize
 
 from . import exits, threads
 from .green import new_queue
 from .real_time import call_soon_unless_closed, new_event_loop
 
-T = TypeVar("T")
-CleanUp: TypeAlias = Callable[[], Awaitable[None]]
+type CleanUp = Callable[[], Awaitable[None]]
 CLOSE_TIMEOUT = 5.0
 """Seconds that `close` waits for the cancelled tasks."""
 EXIT_TIMEOUT = 2.0
@@ -39,7 +38,7 @@ class LoopEndedError(Exception):
 
 
 @dataclass(slots=True)
-class _Call(Generic[T]):
+class _Call[T]:
     coroutine: Coroutine[Any, Any, T]
     claim: threading.Lock
     """Taken for good by the loop, which starts the coroutine, or by the caller after a stop."""
@@ -84,7 +83,7 @@ class LoopThread:
         """Whether the loop rejects calls. It may still be cleaning up."""
         return self._runner.is_stopped
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
         runner = self._runner
         if runner.thread.ident == threading.get_ident() and runner.is_running():
@@ -197,7 +196,7 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
+def in_thread[T](function: Callable[[], T]) -> asyncio.Future[T]:
     """Call a function in a new thread. Unlike `asyncio.to_thread`, this works during the exit."""
     return asyncio.wrap_future(threads.submit("minibroker-to-thread", function))
 

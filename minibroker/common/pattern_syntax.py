@@ -289,7 +289,7 @@ class _Translator:
             raise self._unsupported()
         try:
             return _decode(found.lastgroup or "", found[found.lastgroup or 0])
-        except (KeyError, OverflowError, TypeError, ValueError):
+        except KeyError, OverflowError, TypeError, ValueError:
             raise self._error(f"unknown character {found[0]!r}") from None
 
 

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable
 from functools import lru_cache
 from time import thread_time
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from .real_time import monotonic
@@ -25,7 +25,7 @@ from .real_time import monotonic
 if TYPE_CHECKING:
     import regex
 
-Matcher: TypeAlias = Callable[[str], bool]
+type Matcher = Callable[[str], bool]
 """Returns whether a pattern matches anywhere in a name."""
 
 MAX_SIZE = 66_000

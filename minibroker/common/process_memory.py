@@ -57,7 +57,7 @@ def machine_memory() -> int:
         return int(struct.unpack_from("=8xQ", status)[0]) if ok else 0  # ullTotalPhys
     try:
         return max(os.sysconf("SC_PHYS_PAGES"), 0) * os.sysconf("SC_PAGE_SIZE")
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return 0
 
 

@@ -13,11 +13,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from queue import Empty, SimpleQueue
-from typing import TypeVar
 
 from .green import new_queue
 
-T = TypeVar("T")
 POLL_INTERVAL = 0.5
 """Seconds between checks of a latch. An interrupted waiter may not pass its wake-up on."""
 
@@ -72,7 +70,7 @@ def start(thread: threading.Thread) -> None:
         raise errors.pop()
 
 
-def call(name: str, function: Callable[[], T]) -> T:
+def call[T](name: str, function: Callable[[], T]) -> T:
     """Call a function in a new thread, where no signal handler interrupts it, and wait for it."""
     results: list[T] = []
     errors: list[Exception] = []
@@ -94,7 +92,7 @@ def call(name: str, function: Callable[[], T]) -> T:
     return results[0]
 
 
-def submit(name: str, function: Callable[[], T]) -> Future[T]:
+def submit[T](name: str, function: Callable[[], T]) -> Future[T]:
     """Call a function in a new daemon thread, or in this one if the exit forbids new threads.
 
     Unlike a `ThreadPoolExecutor`, this still works after the main thread has ended.

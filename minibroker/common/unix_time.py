@@ -16,6 +16,6 @@ def utc_datetime(seconds: float) -> datetime:
     """
     try:
         return datetime.fromtimestamp(seconds, UTC)  # noqa: TID251 -- faster than the addition
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         # The C library's range ends in 3001 on Windows, and in 2038 with a 32-bit `time_t`.
         return EPOCH + timedelta(seconds=seconds)

@@ -93,7 +93,7 @@ class Administration(BrokerBase):
         if tags is not None:
             changes["tags"] = list(_parse_tags(tags))
         if default_queue_type is not None:
-            if default_queue_type not in get_args(QueueKind):
+            if default_queue_type not in get_args(QueueKind.__value__):
                 raise ValueError(f"unknown queue type {default_queue_type!r}")
             changes["default_queue_type"] = default_queue_type
         with self._lock:

@@ -143,7 +143,7 @@ class DeliveryReader:
         acquired: list[bool] = []
         try:
             # `with` has no timeout. Unlike a call, this stores the result before any interrupt.
-            acquired += map(self._read_lock.acquire, (True,), (READ_LOCK_TIMEOUT,))
+            acquired += map(self._read_lock.acquire, (True,), (READ_LOCK_TIMEOUT,), strict=True)
             return read()
         finally:
             if True in acquired:

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from .builder import TrailBuilder
 from .store import TRAIL_BYTES, TrailStore
 
-Event: TypeAlias = tuple[Any, ...]
+type Event = tuple[Any, ...]
 """A method of `TrailBuilder`, followed by one value for each of its parameters."""
 CHUNK_VALUES = 2560
 """The length at which a chunk is closed. Applying its 500 or so events takes a millisecond."""

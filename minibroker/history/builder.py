@@ -6,7 +6,6 @@ Events about a message that has no trail, because it is older than the history, 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from ..errors import NoRoute
 from ..jobs.names import part_named
@@ -19,7 +18,7 @@ from .store import TrailStore
 from .trail import QueueTrails, Step, Targets, Trail
 from .worker_copies import WorkerDeliveries, ends_retry_delay, worker_copy
 
-Route: TypeAlias = tuple[str, ...] | None
+type Route = tuple[str, ...] | None
 """The names of a message's queues, or `None` if a delayed exchange holds it."""
 
 DEATH_TEXTS = {

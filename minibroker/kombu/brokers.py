@@ -12,7 +12,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from ..broker.broker import Broker
@@ -24,7 +24,6 @@ from .shared_names import SharedNames, fork_error_text, names
 if TYPE_CHECKING:
     from .kombu_connection import Connection
 
-BrokerT = TypeVar("BrokerT", bound=Broker)
 DEFAULT_NAMES = frozenset({"", "localhost"})
 """The host names that Kombu uses for a URL without a host. They refer to the default broker."""
 
@@ -219,7 +218,7 @@ def broker(name: str = "") -> Broker:
 
 
 @contextmanager
-def use(broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
+def use[BrokerT: Broker](broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
     """Make `minibroker://name` refer to your own broker for the duration of a `with` block.
 
     Existing connections to this name, such as pooled ones, are closed on entry and on exit, so that

@@ -102,7 +102,7 @@ def _time(seconds: Any) -> Any:
         return seconds
     try:
         return utc_datetime(int(seconds))
-    except (OverflowError, ValueError):  # such as milliseconds passed as seconds
+    except OverflowError, ValueError:  # such as milliseconds passed as seconds
         return FarTimestamp(seconds)
 
 
@@ -137,7 +137,7 @@ def to_amqp_message(message: Message, auto_decode: bool) -> Any:
 def _decoded(body: bytes, encoding: str) -> str | bytes:
     try:
         return body.decode(encoding)
-    except (LookupError, ValueError):  # not a codec ("binary"), or the wrong codec
+    except LookupError, ValueError:  # not a codec ("binary"), or the wrong codec
         return body
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..common.interrupts import interruptible, uninterruptible
 from ..errors import AMQPError, ChannelException, MiniBrokerError
@@ -34,7 +34,6 @@ from .misuse import detector
 if TYPE_CHECKING:
     from .kombu_connection import Connection
 
-T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 
@@ -62,7 +61,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Whether the channel is open."""
         return self.connection is not None and not self.inner.closed
 
-    def call(self, method: type, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    def call[T](self, method: type, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Call the broker. On error, apply AMQP's closing rules and raise py-amqp's error."""
         connection = self.connection
         if connection is None:

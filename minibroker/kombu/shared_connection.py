@@ -238,7 +238,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
                 if not sent:
                     self._read_available()  # the broker may have blocked the connection
                     wait.next_interval()
-        except (TimeoutError, BrokerUnavailable):
+        except TimeoutError, BrokerUnavailable:
             self._abort()  # no other frame can follow an incomplete one
             raise
 
@@ -295,7 +295,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
         try:
             send()
             self.round_trip(channel)
-        except (OSError, exceptions.ConnectionError):
+        except OSError, exceptions.ConnectionError:
             # Celery only logs this error. If the connection appeared closed, Kombu would replace it
             # silently in `drain_events`, and the consumers would never be restarted.
             if channel.callbacks and self._transport is not None:
@@ -402,7 +402,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
             del self.late_replies[key]
         try:
             super().on_inbound_method(channel_id, method, payload, None)
-        except (OSError, exceptions.ResourceError):  # a failed reply must not hide the reason
+        except OSError, exceptions.ResourceError:  # a failed reply must not hide the reason
             raise _close_error(method, payload) from None
 
     def _dispatch_if_late(self, channel_id: int, method: Any, payload: bytes) -> bool:

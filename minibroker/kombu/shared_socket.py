@@ -44,7 +44,7 @@ class SocketTransport(amqp.transport.TCPTransport):  # type: ignore[misc]  # py-
         """Send as much as the socket accepts within a short time, and return the byte count."""
         try:
             return self._open_socket().send(data)
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return 0
         except OSError:
             self.connected = False
@@ -55,7 +55,7 @@ class SocketTransport(amqp.transport.TCPTransport):  # type: ignore[misc]  # py-
         sock = self._open_socket()
         try:
             data = sock.recv(READ_SIZE) if timeout == CHECK_INTERVAL else _receive(sock, timeout)
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return False
         except OSError:
             self.connected = False

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Mapping, 
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias, cast
+from typing import cast
 from urllib.parse import unquote
 
 from starlette.applications import Starlette
@@ -40,7 +40,7 @@ from .routes.websockets import ClientWebSocket, subprotocol_of, wrong_path_route
 COMPRESSION_LEVEL = 1
 """The fastest gzip level, because responses are compressed in the event loop."""
 
-Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
+type Control = Callable[[str, str, dict[str, object]], object]
 """Handles a test kit control request, given its method, path and fields. Raises `ApiError`."""
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from encodings import normalize_encoding
 from encodings.aliases import aliases
 from functools import cache, lru_cache
-from typing import Any, Literal, NamedTuple, TypeAlias, cast
+from typing import Any, Literal, NamedTuple, cast
 
 import msgpack
 
@@ -33,7 +33,7 @@ from ..wire.amqp1 import sections, values
 from ..wire.as_json import to_readable_json
 from ..wire.properties import Properties
 
-Format: TypeAlias = Literal["json", "msgpack", "text", "image", "pickle", "binary", "empty"]
+type Format = Literal["json", "msgpack", "text", "image", "pickle", "binary", "empty"]
 
 MAX_DECODED = 1 << 20
 """The number of bytes of a body that are decompressed or parsed, at most."""
@@ -240,7 +240,7 @@ def json_text(value: object) -> str:
     """Return a value as JSON for display. Bytes become strings that hold their `repr`."""
     try:
         return _ENCODER.encode(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return _ENCODER.encode(to_readable_json(value, repr))
 
 

@@ -43,7 +43,7 @@ class DirectoryApi:
                 request = await _read_request(reader)
                 writer.write(_encode(await asyncio.to_thread(self._respond, *request)))
                 await writer.drain()
-        except (EOFError, OSError, ValueError, HTTPException, asyncio.LimitOverrunError):
+        except EOFError, OSError, ValueError, HTTPException, asyncio.LimitOverrunError:
             pass  # the client has disconnected, or its input is not HTTP
         finally:
             writer.close()

@@ -5,11 +5,7 @@ Source: RabbitMQ's `rabbit_mgmt_util` (3.10), and the responses of a running Rab
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from ..errors import AMQPError, ConnectionException
-
-T = TypeVar("T")
 
 
 class ApiError(Exception):
@@ -32,7 +28,7 @@ def not_found() -> ApiError:
     return ApiError(404, "Object Not Found", "Not Found")
 
 
-def or_not_found(found: T | None) -> T:
+def or_not_found[T](found: T | None) -> T:
     """Return the result of a lookup, or raise a 404 `ApiError` if it is `None`."""
     if found is None:
         raise not_found()

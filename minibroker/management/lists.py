@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from time import thread_time
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ..common.patterns import Matcher, compile_pattern
 from ..common.time_slices import run_in_slices
@@ -22,9 +22,7 @@ from .from_json import is_number
 from .request import ApiRequest
 from .to_json import OMITTED, Fields, Row, row_of
 
-T = TypeVar("T")
-R = TypeVar("R")
-Columns: TypeAlias = dict[str, "Columns | None"]
+type Columns = dict[str, "Columns | None"]
 """The selected fields by name. Each maps to its selected subfields, or to `None` for all."""
 
 BATCH_SIZE = 16
@@ -34,7 +32,7 @@ FILTER_SECONDS, FILTER_SECONDS_PER_NAME = 1.0, 0.00002
 """The CPU time that the `name` filter may take: a fixed part, and a part for each name."""
 
 
-def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
+def detailed[T](request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
     """Return the row of one object, restricted to the `columns` parameter if there is one."""
     return _rows(request, [found], fields)[0]
 
@@ -52,12 +50,14 @@ def counted_vhosts(request: ApiRequest, prefix: str = "") -> list[VHost]:
     return found
 
 
-def listed(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> list[Row]:
+def listed[T](
+    request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None
+) -> list[Row]:
     """Return the rows of all objects, sorted by the `sort` parameter if there is one."""
     return _rows(request, _sorted(request, found, fields), fields)
 
 
-def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> object:
+def paged[T](request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> object:
     """Return one page of rows if the query has `page`, otherwise all rows. Raises `ApiError`."""
     query = request.query
     if "page" not in query:
@@ -114,7 +114,7 @@ def _matcher(name: str, is_pattern: bool) -> Matcher:
         ) from None
 
 
-def _filtered(found: Sequence[T], matches: Callable[[T], bool]) -> list[T]:
+def _filtered[T](found: Sequence[T], matches: Callable[[T], bool]) -> list[T]:
     deadline = thread_time() + FILTER_SECONDS + FILTER_SECONDS_PER_NAME * len(found)
     matching: list[T] = []
     for begin in range(0, len(found), BATCH_SIZE):
@@ -126,7 +126,7 @@ def _filtered(found: Sequence[T], matches: Callable[[T], bool]) -> list[T]:
     return matching
 
 
-def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
+def _sorted[T](request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
     """Sort stably by the requested column, with objects that lack the column first.
 
     `sort_reverse` returns exactly the same list backwards.
@@ -161,7 +161,9 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     return [_select_columns(row, columns) for row in found] if columns else list(found)
 
 
-def map_under_lock(lock: BrokerLock, found: Sequence[T], function: Callable[[T], R]) -> list[R]:
+def map_under_lock[T, R](
+    lock: BrokerLock, found: Sequence[T], function: Callable[[T], R]
+) -> list[R]:
     """Apply a function to each object under the broker's lock, yielding it between batches."""
     results: list[R] = []
 

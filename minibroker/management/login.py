@@ -17,7 +17,7 @@ from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 from urllib.parse import urlsplit
 
 from ..core.broker import CoreBroker
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from ..server.auth_chain import ChainLogin
 
-Tag: TypeAlias = Literal["management", "policymaker", "monitoring", "administrator"]
+type Tag = Literal["management", "policymaker", "monitoring", "administrator"]
 
 TAGS: dict[Tag, tuple[set[str], str]] = {
     "management": ({"policymaker", "monitoring", "administrator"}, "Not management user"),

@@ -70,5 +70,5 @@ def typed_headers(properties: Properties) -> object:
     headers = properties.headers or {}
     try:
         return table_to_json(headers)
-    except (TypeError, ValueError, AttributeError):  # an in-process consumer has set such a value
+    except TypeError, ValueError, AttributeError:  # an in-process consumer has set such a value
         return as_json(headers)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import platform
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
-from typing import TypeVar
 from uuid import NAMESPACE_DNS, uuid4, uuid5
 
 from ..core.broker import CoreBroker
@@ -15,8 +14,6 @@ from ..server.settings import ServerSettings
 from .rates import Rates
 from .samples import Samples
 from .to_json import OMITTED, Fields, Row
-
-T = TypeVar("T")
 
 
 class Node:
@@ -68,7 +65,7 @@ class Node:
             if each.protocol in {"http", "https"}
         ]
 
-    def with_rates(
+    def with_rates[T](
         self, identity: Callable[[T], Hashable], numbers: Mapping[str, Callable[[T], int]]
     ) -> Fields[T]:
         """Return fields for the given counters, each followed by a `…_details` field with its rate.

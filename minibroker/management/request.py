@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TypeAlias
 from urllib.parse import parse_qsl
 
 from ..common.advice import list_choices
@@ -80,7 +79,7 @@ class ApiRequest:
         """Parse the JSON object in the body, which may be larger than `MAX_JSON_BODY`."""
         try:
             found = parse_json(self.content, MAX_VALUES) if self.content.strip() else None
-        except (json.JSONDecodeError, UnicodeDecodeError):
+        except json.JSONDecodeError, UnicodeDecodeError:
             raise bad_request("not_json") from None
         except ValueError as error:
             raise bad_request(str(error)) from None
@@ -186,7 +185,7 @@ class ApiResponse:
     headers: dict[str, str] = field(default_factory=dict)
 
 
-Handler: TypeAlias = Callable[[ApiRequest], object]
+type Handler = Callable[[ApiRequest], object]
 """Handles a request. Returns a JSON value, `None` for 204 No Content, or an `ApiResponse`.
 
 May raise `ApiError`, `ValueError` for an invalid body, or any broker error.

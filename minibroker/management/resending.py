@@ -116,7 +116,7 @@ def _with_original_types(value: Any, original: FieldValue) -> Any:
     if isinstance(value, dict) and isinstance(original, dict):
         return {name: _with_original_types(value[name], original.get(name)) for name in value}
     if isinstance(value, list) and isinstance(original, list | tuple):
-        return [*map(_with_original_types, value, original), *value[len(original) :]]
+        return [*map(_with_original_types, value, original, strict=False), *value[len(original) :]]
     kind: Any = type(original)
     if kind in NUMBER_TYPES and type(value) in {int, float}:
         with suppress(ValueError, OverflowError):

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ..common.time_slices import run_in_slices
 from ..core.broker import CoreBroker
@@ -24,8 +24,6 @@ from . import rates
 from .from_json import is_number
 from .rates import INTERVAL, RETENTION, message_totals, queue_totals
 from .to_json import OMITTED, Fields
-
-T = TypeVar("T")
 
 MAX_SAMPLED = 500
 """The maximum number of virtual hosts, queues and exchanges in a snapshot, except unused ones."""
@@ -100,7 +98,7 @@ class Samples:
         with self._lock:
             self._snapshots.clear()
 
-    def with_samples(
+    def with_samples[T](
         self, query: Mapping[str, str], identity: Callable[[T], Hashable], fields: Fields[T]
     ) -> Fields[T]:
         """Return the fields, with the samples that the query requests in their `…_details`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ..core.broker import CoreBroker
 from ..model.exchanges import Binding, Exchange
@@ -14,10 +14,9 @@ from ..model.users import User
 from ..model.vhost import VHost
 from ..wire.as_json import bytes_to_json, to_readable_json
 
-T = TypeVar("T")
-Row: TypeAlias = dict[str, Any]
+type Row = dict[str, Any]
 """The JSON representation of one object."""
-Fields: TypeAlias = Mapping[str, Callable[[T], object]]
+type Fields[T] = Mapping[str, Callable[[T], object]]
 """A getter for each JSON field, for objects whose fields are numerous or expensive to compute."""
 OMITTED: Any = object()
 """The value that a getter returns for a field that does not apply to the object."""
@@ -32,7 +31,7 @@ VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
 """RabbitMQ's names for the virtual host limits, mapped to MiniBroker's."""
 
 
-def row_of(fields: Fields[T], item: T) -> Row:
+def row_of[T](fields: Fields[T], item: T) -> Row:
     """Compute all fields of an object, except those that are `OMITTED`."""
     return {name: value for name, get in fields.items() if (value := get(item)) is not OMITTED}
 
@@ -69,7 +68,7 @@ def _is_long_list(value: object) -> bool:
 def _encode(value: object) -> bytes:
     try:
         text = _ENCODER.encode(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         text = _ENCODER.encode(as_json(value))
     return text.encode(errors="replace")
 

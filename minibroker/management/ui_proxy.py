@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from secrets import compare_digest
-from typing import TypeAlias
 
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
@@ -28,7 +27,7 @@ from .request_body import BodyReader
 from .routes.ui_files import ui_routes
 from .to_json import encode_json
 
-Send: TypeAlias = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]
+type Send = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]
 """Sends a request (method, path, body, headers) and returns its status, content type and body."""
 GET_PATH = re.compile(r"/api/queues/[^/]+/[^/]+/get")
 

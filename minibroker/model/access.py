@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
 from ..errors import AccessRefused
@@ -18,8 +18,8 @@ from .profile import Profile, get_profile, with_profile_hint
 if TYPE_CHECKING:
     from .exchanges import Exchange
 
-Verb: TypeAlias = Literal["configure", "write", "read"]
-ResourceKind: TypeAlias = Literal["queue", "exchange"]
+type Verb = Literal["configure", "write", "read"]
+type ResourceKind = Literal["queue", "exchange"]
 
 CACHE_SIZE = 4096
 """Maximum number of successful checks that an `Access` caches. A full cache is cleared."""
@@ -283,7 +283,7 @@ class Access:
         )
 
 
-Authorize: TypeAlias = Callable[[str, str | None], Access]
+type Authorize = Callable[[str, str | None], Access]
 """Returns a user's checks, given a virtual host and any MQTT client ID. Raises `NotAllowed`."""
 UNRESTRICTED = Access("", "", get_profile(), None)
 """Access without any checks, for connections to a broker that has no users."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import count
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from .naming import storable_text
 
-ErrorKind: TypeAlias = Literal["login", "connection", "channel", "passive"]
+type ErrorKind = Literal["login", "connection", "channel", "passive"]
 """`passive` is the expected answer to a declaration with which a client checks an object."""
 MAX_GROUPS = 100
 """The number of groups per kind, so that frequent errors of one kind evict no other kind."""

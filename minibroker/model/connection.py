@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, ClassVar, TypeAlias, cast
+from typing import TYPE_CHECKING, ClassVar, cast
 
 from ..common.delivery_index import DeliveryIndex
 from ..errors import AMQPError, ConnectionForced
@@ -28,7 +28,7 @@ from .queues import BaseQueue, Consumer, Entry
 if TYPE_CHECKING:
     from .vhost import VHost
 
-Event: TypeAlias = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked
+type Event = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked
 
 
 def _index_key(item: Entry | Event) -> tuple[Channel | None, str, bool] | None:

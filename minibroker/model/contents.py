@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ..jobs.requests import JobState
 from ..wire.properties import Properties
@@ -65,7 +65,7 @@ class Peek:
     """The number of messages that were examined for this page."""
 
 
-JobResult: TypeAlias = Peek | dict[JobState, int] | int
+type JobResult = Peek | dict[JobState, int] | int
 """A page of jobs, the counts by state, or the number of jobs that a request has changed."""
 
 

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields, replace
-from typing import TypeAlias
 
 from ..errors import AMQPError
 from .profile import Profile
 
-Rule: TypeAlias = Callable[[Profile], object]
+type Rule = Callable[[Profile], object]
 """A validation without side effects, which raises `AMQPError` if a profile rejects an operation."""
 
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Self, TypeAlias
+from typing import TYPE_CHECKING, Self
 
 from ..errors import BrokerElsewhere
 
 if TYPE_CHECKING:
     from threading import RLock
 
-BrokerLock: TypeAlias = "RLock | NullLock"
+type BrokerLock = "RLock | NullLock"
 """The broker lock, which is reentrant and acquired by every client call."""
 
 

@@ -236,7 +236,7 @@ def refused_message(
     exchange, routing_key = (storable_text(str(each)) for each in (exchange, routing_key))
     try:
         return build_message(exchange, routing_key, properties, body)
-    except (PreconditionFailed, TypeError):
+    except PreconditionFailed, TypeError:
         headers = properties.headers or {}
         if "BCC" in headers:
             properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})

@@ -10,9 +10,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import chain, count
 from operator import itemgetter
-from typing import Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import NamedTuple
 
 _ATOM = r"[^()\[|\\]|\\[^0-9A-Za-z]|\\[bdswDSW]|\[\^?[\w\-./:@ ]++\]"
 _SIMPLE = rf"(?:{_ATOM}|\((?:\?:|(?![?*]))(?:{_ATOM}|\|)*+\))*+"
@@ -43,7 +41,7 @@ def literals_of(pattern: str) -> Literals:
     return Literals(start[1] == "^", tuple(runs))
 
 
-class PatternIndex(Generic[T]):
+class PatternIndex[T]:
     """Finds the items whose pattern may match a name, with one lookup per layout of literals."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from ..errors import AMQPError
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from .queues import BaseQueue, Entry
     from .settlement import Settlement
 
-PublishObserver: TypeAlias = "Callable[[Message, tuple[BaseQueue, ...], bool], None]"
+type PublishObserver = "Callable[[Message, tuple[BaseQueue, ...], bool], None]"
 """Receives a published message, the queues that it is about to enter, and its `mandatory` flag."""
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
-ParameterKey: TypeAlias = tuple[str | None, str, str]
+type ParameterKey = tuple[str | None, str, str]
 """The virtual host (None for the whole broker), component and name of a parameter."""
-Parameters: TypeAlias = dict[ParameterKey, Any]
+type Parameters = dict[ParameterKey, Any]
 """The JSON value of each parameter."""
 
 METADATA = "vhost-metadata", "metadata"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import InitVar, dataclass, field, replace
-from typing import Literal, TypeAlias, get_args
+from typing import Literal, get_args
 
 from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
 from ..wire.fields import FieldValue
@@ -19,9 +19,7 @@ from .arguments.table import QUEUE_ARGUMENTS, PolicyPrecedence
 from .name_index import Literals, PatternIndex, literals_of
 from .profile import Profile, get_profile, profile_hint
 
-ApplyTo: TypeAlias = Literal[
-    "all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"
-]
+type ApplyTo = Literal["all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"]
 _QUEUE_TARGETS: dict[QueueKind, tuple[ApplyTo, ...]] = {
     "classic": ("all", "queues", "classic_queues"),
     "quorum": ("all", "queues", "quorum_queues"),
@@ -104,10 +102,10 @@ class Policy:
                 f"policy {self.name!r}: pattern {self.pattern!r:.200}: {error}"
             ) from None
         self.literals = literals_of(self.pattern)
-        if self.apply_to not in get_args(ApplyTo):
+        if self.apply_to not in get_args(ApplyTo.__value__):
             raise ValueError(
                 f"policy {self.name!r}: apply-to is {self.apply_to!r}, "
-                f"not one of {', '.join(get_args(ApplyTo))}"
+                f"not one of {', '.join(get_args(ApplyTo.__value__))}"
             )
         for key, value in self.definition.items():
             if key in KEYS_WITHOUT_EFFECT or key in PLUGIN_KEYS:

@@ -10,11 +10,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Literal, TypeVar
+from typing import Literal
 
 from ..errors import AMQPError, CommandInvalid, PreconditionFailed
-
-ErrorT = TypeVar("ErrorT", bound=AMQPError)
 
 MIB = 1 << 20
 
@@ -387,7 +385,9 @@ def profile_hint(accepts: Callable[[Profile], object]) -> str:
     return ""
 
 
-def with_profile_hint(error: ErrorT, accepts: Callable[[Profile], object]) -> ErrorT:
+def with_profile_hint[ErrorT: AMQPError](
+    error: ErrorT, accepts: Callable[[Profile], object]
+) -> ErrorT:
     """Add a note to `error` that names a profile that would accept the operation, and return it.
 
     The note appears only in logs and tracebacks; clients receive RabbitMQ's text. See

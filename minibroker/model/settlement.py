@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, cast
 
 from .queues import BaseQueue, Consumer, Entry
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .channel import Channel
     from .vhost import VHost
 
-SortKey: TypeAlias = tuple[str, int, int, str]
+type SortKey = tuple[str, int, int, str]
 """The key that orders the groups of a settlement."""
 
 _consumer = attrgetter("consumer")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ..model.arguments import QueueKind
 from ..model.profile import Profile
@@ -12,7 +12,7 @@ from ..server.protocols import MANAGEMENT, PROTOCOLS, WEB_MQTT, ListenerProtocol
 from ..server.settings import TLS_VERSIONS, ServerSettings
 from .accounts import Account, DefaultUser
 
-Origin: TypeAlias = Literal["default", "option", "rabbitmq"]
+type Origin = Literal["default", "option", "rabbitmq"]
 """The source of a setting. `option` is a flag, a `MINIBROKER_*` variable or MiniBroker's TOML file,
 and `rabbitmq` is one of RabbitMQ's files or variables.
 """

@@ -55,7 +55,7 @@ class DataDirectoryMarker:
 def _parse_time(content: str) -> int | None:
     try:
         time = json.loads(content)["now"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
     return time if isinstance(time, int) else None
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from .config import ListenerConfig, ServeConfig
 
 if TYPE_CHECKING:
     from ..core.listeners import Listener
 
-Ports: TypeAlias = dict[str, list[int]]
+type Ports = dict[str, list[int]]
 """The ports by RabbitMQ's name for the listener, in the order of opening."""
 CONTROL = "control"
 """The key in `Ports` for the control endpoint of a test broker."""

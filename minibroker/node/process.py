@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TextIO, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TextIO
 
 from ..broker.broker import Broker
 from ..broker.preloading import preload_server
@@ -74,7 +74,7 @@ class NodeManager(Protocol):
         """Release the node's name."""
 
 
-Manage: TypeAlias = Callable[["BrokerProcess"], NodeManager]
+type Manage = Callable[["BrokerProcess"], NodeManager]
 
 
 def serve(given: Mapping[str, Any], manage: Manage) -> int:

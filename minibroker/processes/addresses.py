@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import TypeAlias
 from urllib.parse import urlsplit
 
 from ..model.broker_model import BrokerModel
 from ..server.protocol import server_connection_of
 
-Subscriptions: TypeAlias = Iterable[tuple[int, int, Collection[str]]]
+type Subscriptions = Iterable[tuple[int, int, Collection[str]]]
 """For each TCP connection: the client's port, the broker's port, and the consumed queues."""
 
 

@@ -13,14 +13,13 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TypeAlias
 
 from ..common.safe_text import safe_message
 from .sockets import Ports, holders
 from .stopping import STOP_TIMEOUT, send_signal, stop_processes
 from .table import Process, descendants, process_tree
 
-CommandLine: TypeAlias = str | Sequence[str | os.PathLike[str]]
+type CommandLine = str | Sequence[str | os.PathLike[str]]
 CAN_FIND_CHILDREN = sys.platform != "win32"
 MAX_OUTPUT = 1 << 20
 """The number of bytes at the end of a command's output that are read."""

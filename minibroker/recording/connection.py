@@ -9,7 +9,7 @@ import logging
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ..errors import AMQPError, FrameInvalid
 from ..wire.amqp import decode_method, decode_table, spec
@@ -42,7 +42,7 @@ MAX_BYTES_BEFORE_LOGIN = 128 << 10
 
 It keeps a client without credentials from filling the trace.
 """
-Bodies: TypeAlias = Literal["all", "published", "none"]
+type Bodies = Literal["all", "published", "none"]
 """Which bodies to keep: all (including deliveries and returns), only published ones, or none."""
 logger = logging.getLogger("minibroker.recording")
 _read_ids = struct.Struct(">HH").unpack_from

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ..wire.fields import Table
 from ..wire.properties import Properties
@@ -43,8 +43,8 @@ __all__ = [
     "Unbound",
 ]
 
-Sender: TypeAlias = Literal["client", "server"]
-Origin: TypeAlias = tuple[int, int, Sender, float, str]
+type Sender = Literal["client", "server"]
+type Origin = tuple[int, int, Sender, float, str]
 """The fields of `Event`, which come first in every event."""
 MAX_BODY_SIZE = 512 << 20
 """The size of the largest body that is recorded, in bytes. It is RabbitMQ's hard limit."""

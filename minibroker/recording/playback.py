@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from itertools import islice
 from threading import TIMEOUT_MAX
-from typing import TypeAlias
 
 from ..common.indexed_dict import IndexedDict
 from ..wire.amqp import encode_table
@@ -26,7 +25,7 @@ from .events import (
     Unbound,
 )
 
-BindingKey: TypeAlias = tuple[bool, str, str, str, bytes]
+type BindingKey = tuple[bool, str, str, str, bytes]
 
 
 @dataclass(slots=True)

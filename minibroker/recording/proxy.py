@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Self, TypeAlias
+from typing import Self
 from urllib.parse import quote
 
 from ..common.failures import FailureLog
@@ -22,12 +22,12 @@ from .connection import Bodies, ConnectionRecorder
 from .events import Event, Sender
 
 PORTS = {"amqp": 5672, "amqps": 5671}
-Listener: TypeAlias = Callable[[Event], object]
+type Listener = Callable[[Event], object]
 """A callback for each event. It runs in the proxy's event loop, before the client receives the
 broker's reply, and must not block. An exception is logged and ends the recording of that
 connection.
 """
-Side: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Side = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 """The streams of the socket to a client or to the broker."""
 READ_SIZE = 1 << 16
 """The maximum number of bytes per read."""

@@ -165,7 +165,7 @@ class Acceptor:
             try:
                 ensure_spare_descriptors(self._socket.fileno())
                 client, _address = self._socket.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 self._outage.end()
                 return
             except ConnectionAbortedError:

@@ -13,7 +13,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TypeAlias
 from urllib.parse import urlencode
 
 from ..core.broker import CoreBroker
@@ -28,7 +27,7 @@ MAX_THREADS = 64
 IDLE_TIME = 1000
 """Milliseconds without a check after which a connection asks again, as an idle RabbitMQ channel."""
 
-Check: TypeAlias = tuple[Verb, str, str, str | None]
+type Check = tuple[Verb, str, str, str | None]
 """A permission, the kind of resource, its name and, for a topic, the routing key."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import TypeAlias, cast
+from typing import cast
 
 from ..errors import AMQPError, InternalError, PreconditionFailed, ResourceError
 from ..jobs.requests import JobRequest, Operation, parse_states
@@ -21,7 +21,7 @@ from ..wire.job_pages import pack_page
 from ..wire.native import pack
 from .protocol import ServerConnection
 
-Respond: TypeAlias = Callable[[list[spec.MethodRecord] | AMQPError], None]
+type Respond = Callable[[list[spec.MethodRecord] | AMQPError], None]
 MAX_PENDING = 100
 """The number of unanswered requests that one connection may have."""
 MAX_JOBS = 10_000

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ..common.forks import on_fork, release_in_child
 from ..common.unix_sockets import AF_UNIX
@@ -86,7 +86,6 @@ RabbitMQ lets the client close first, so a client may report an immediate end as
 """
 RECHECK_INTERVAL = 0.2
 """Seconds between checks of a connection that is blocked, or that waits for a failed write."""
-Received = TypeVar("Received")
 
 
 class Accepting(Protocol):
@@ -579,7 +578,7 @@ class _Socket(asyncio.BufferedProtocol):
         if self.via_directory and isinstance(self.protocol, MethodConnection):
             self._directory_output = DirectoryOutput(self.protocol)
 
-    def _handle(self, handler: Callable[[Received], None], argument: Received) -> None:
+    def _handle[Received](self, handler: Callable[[Received], None], argument: Received) -> None:
         try:
             handler(argument)
         except Exception as error:  # noqa: BLE001 -- logged below

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 from ..model.users import GUEST
 from .certificates import NAME_SOURCE
@@ -12,8 +12,8 @@ from .certificates import NAME_SOURCE
 if TYPE_CHECKING:
     from .http_auth import HttpAuth
 
-Backend: TypeAlias = 'Literal["internal"] | HttpAuth'
-Chain: TypeAlias = "tuple[Backend | tuple[Backend, Backend], ...]"
+type Backend = 'Literal["internal"] | HttpAuth'
+type Chain = "tuple[Backend | tuple[Backend, Backend], ...]"
 INTERNAL_ONLY: Chain = ("internal",)
 RANGES = {
     "channel_max": (0, 0xFFFF),

@@ -193,7 +193,7 @@ class _Handshake(ssl.SSLObject):
         try:
             super().do_handshake()
             self._check_depth()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise
         except ssl.SSLError as error:
             reason = (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()

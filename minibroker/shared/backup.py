@@ -18,7 +18,7 @@ STALL_TIMEOUT = 300.0
 """Seconds without progress after which either side gives up."""
 
 
-def send_snapshot(sock: socket.socket, chunks: Generator[tuple[str, bytes], None, None]) -> None:
+def send_snapshot(sock: socket.socket, chunks: Generator[tuple[str, bytes]]) -> None:
     """Send a snapshot and close the socket. Blocks until the client has received it."""
     with sock, closing(chunks), suppress(OSError):
         sock.settimeout(STALL_TIMEOUT)

@@ -191,7 +191,7 @@ def _lock_after_stop(directory: Path, service: str) -> ServingLock:
                 raise
             try:
                 sock = try_request(directory, {"service": service}, REQUEST_TIMEOUT)
-            except (LogError, OSError):
+            except LogError, OSError:
                 raise locked from None
         if sock is not None:
             sock.close()
@@ -210,7 +210,7 @@ def try_request(
             except BaseException:
                 sock.close()
                 raise
-    except (ConnectionError, FileNotFoundError, BlockingIOError):
+    except ConnectionError, FileNotFoundError, BlockingIOError:
         return None
     except TimeoutError:
         raise TimeoutError(f"the broker for {directory} did not answer in time") from None

@@ -10,7 +10,7 @@ All times are in milliseconds relative to the moment of the snapshot, and may be
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from ..model.arguments import QueueDeclaration, QueueSettings
 from ..model.exchanges import ExchangeDeclaration
@@ -48,7 +48,7 @@ class HeldMessages(NamedTuple):
     """The arrival number of the most recent message that the exchange received."""
 
 
-Due: TypeAlias = Literal["head", "unused"] | Row | HeldMessages
+type Due = Literal["head", "unused"] | Row | HeldMessages
 """The event at a deadline.
 
 - "head": A queue checks whether its first message has expired.

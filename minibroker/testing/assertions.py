@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ..common.advice import caller_location, did_you_mean, warn_at
 from ..history.builder import DEATH_TEXTS
@@ -36,7 +36,6 @@ from .watching.messages import (
     decompressed,
 )
 
-T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
 JSON = Properties(content_type="application/json", content_encoding="utf-8")
 MAX_DIFFS = 3
@@ -533,7 +532,7 @@ class Assertions(ABC):
         return first
 
 
-def _retry_assertion(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
+def _retry_assertion[T](assertion: Callable[[], T], within: float, times: int | None = None) -> T:
     """Retry `assertion` for up to `within` seconds, then return its result or raise its error.
 
     With `times=0`, it is true before anything happens, so it is repeated until it fails instead.

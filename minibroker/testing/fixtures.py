@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 
@@ -32,7 +32,7 @@ from .plugin_settings import (
 )
 from .plugin_state import SHARED
 
-Topology: TypeAlias = "Callable[[TestBroker], object]"
+type Topology = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
 KIT_NAMES = frozenset({"AsyncBrokerTestCase", "BrokerTestCase", "TestBroker"})
 """The names through which a module uses the test kit without its fixtures."""

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
-T = TypeVar("T")
 MAX_LISTED = 20
 """Maximum number of items in a numbered list."""
 MAX_RECENT = 10
@@ -49,7 +47,7 @@ def section(title: str, items: Iterable[object]) -> list[str]:
     return [f"{title}:", *lines] if lines else []
 
 
-def latest_published(published: Sequence[T], line: Callable[[T], str] = str) -> list[str]:
+def latest_published[T](published: Sequence[T], line: Callable[[T], str] = str) -> list[str]:
     """Return the report section that lists the most recently published messages."""
     lines = [line(each) for each in published[-MAX_RECENT:]]
     if len(published) > MAX_RECENT:

@@ -9,9 +9,8 @@ from __future__ import annotations
 import difflib
 import pprint
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
-Many = TypeVar("Many", bound=Iterable[str])
 WIDTH = 88
 """The line width for pretty-printing values."""
 MAX_DIFF_LINES = 10
@@ -72,7 +71,7 @@ def mismatched_keys(expected: Mapping[str, object], actual: Mapping[str, object]
     ]
 
 
-def require_list(name: str, given: Many) -> Many:
+def require_list[Many: Iterable[str]](name: str, given: Many) -> Many:
     """Return a collection argument unchanged. Raises TypeError if it is a single string."""
     if isinstance(given, str | bytes):
         raise TypeError(f"{name} must be a list, not a single string: use {name}=[{given!r}]")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ..common.advice import did_you_mean
 from .matching import ANYTHING
@@ -40,7 +40,7 @@ class Problem(NamedTuple):
     """False if a correct test can have this problem, such as an exchange that it never needed."""
 
 
-FindProblems: TypeAlias = Callable[
+type FindProblems = Callable[
     [Mapping[str, object], Names, Sequence[PublishedMessage]], Iterator[Problem]
 ]
 """Describes the problems of criteria, given a virtual host's names and published messages."""

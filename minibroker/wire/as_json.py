@@ -22,7 +22,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from decimal import Decimal, InvalidOperation
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from ..common.unix_time import EPOCH
 from .amqp import encode_properties, encode_table
@@ -31,7 +31,7 @@ from .fields import FarTimestamp, FieldValue, Table
 from .properties import FIELDS, PLAIN, Properties
 from .typed_values import TYPES_BY_LETTER, RawLongString
 
-Json: TypeAlias = Any
+type Json = Any
 """Any JSON-serializable value."""
 LETTERS = {cls: letter for letter, cls in TYPES_BY_LETTER.items()}
 _INT32 = 1 << 31
@@ -46,7 +46,7 @@ def bytes_from_json(text: Json) -> bytes:
     """Decode a base64 string. Raises `ValueError`."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, TypeError):
+    except binascii.Error, TypeError:
         raise ValueError(f"{text!r} is not base64") from None
 
 
@@ -162,7 +162,7 @@ def _value_from_json(found: Json) -> FieldValue:
         raise ValueError(f"{name!r} is not a field type")
     try:
         return read(value)
-    except (TypeError, OverflowError, InvalidOperation, AttributeError):
+    except TypeError, OverflowError, InvalidOperation, AttributeError:
         raise ValueError(f"{value!r} is not a valid value of type {name!r}") from None
 
 

@@ -12,7 +12,6 @@ from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from reprlib import Repr
-from typing import TypeAlias
 
 from .typed_values import RawLongString
 
@@ -26,7 +25,7 @@ class FarTimestamp(int):
     __slots__ = ()
 
 
-FieldValue: TypeAlias = (
+type FieldValue = (
     bool
     | int
     | float
@@ -40,7 +39,7 @@ FieldValue: TypeAlias = (
 )
 """A field value. Arrays are lists or tuples, tables are dicts, and datetimes are timezone-aware."""
 
-Table: TypeAlias = Mapping[str, FieldValue]
+type Table = Mapping[str, FieldValue]
 """A field table, typed as read-only: code that receives a table never modifies it."""
 
 MAX_DEPTH = 100
@@ -138,7 +137,7 @@ def same_value(a: object, b: object) -> bool:
     if isinstance(a, Mapping) and isinstance(b, Mapping):
         return a.keys() == b.keys() and all(same_value(a[key], b[key]) for key in a)
     if isinstance(a, list | tuple) and isinstance(b, list | tuple):
-        return len(a) == len(b) and all(map(same_value, a, b))
+        return len(a) == len(b) and all(map(same_value, a, b, strict=True))
     return a == b
 
 

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..errors import FrameInvalid
 
@@ -25,7 +25,7 @@ MAX_VARINT = MAX_PACKET_SIZE = (1 << 28) - 1
 MAX_PROPERTIES = 1000
 """The default limit on the number of properties in one property list."""
 
-PropertyValues: TypeAlias = Mapping[str, Any]
+type PropertyValues = Mapping[str, Any]
 
 
 class Reason(IntEnum):

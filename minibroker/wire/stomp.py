@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from ..errors import FrameInvalid
 from .fields import short
 
-Headers: TypeAlias = dict[str, str]
+type Headers = dict[str, str]
 MAX_HEAD_SIZE = 64 << 10
 """Maximum size in bytes of a frame's command and headers."""
 MAX_HEADERS = 1000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ChannelPair", "Pair", "delivery_fields"]
 
-ChannelPair: TypeAlias = "tuple[Channel, ChannelModel]"
+type ChannelPair = "tuple[Channel, ChannelModel]"
 
 TICK = 1
 """Milliseconds between steps, so that no two steps publish at the same time."""

@@ -4,7 +4,7 @@ common.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from hypothesis import strategies as st
 
@@ -21,7 +21,7 @@ queue_name = st.sampled_from(QUEUES)
 exchange_name = st.sampled_from(EXCHANGES)
 seldom = st.sampled_from((False, False, False, True))
 
-Declaration: TypeAlias = "tuple[dict[str, Any], bool, bool]"
+type Declaration = "tuple[dict[str, Any], bool, bool]"
 """A queue's arguments, exclusive flag and auto-delete flag."""
 
 SHARED: dict[str, Any] = {

@@ -231,7 +231,7 @@ def reserved_ports():
                     each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                     each.bind(("127.0.0.1", base + offset))
                     base = amqp.getsockname()[1]
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
             yield base, sockets
             return

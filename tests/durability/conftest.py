@@ -29,7 +29,7 @@ def disk(short_tmp_path):
     mount = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", short_tmp_path]
     try:
         subprocess.run(mount, capture_output=True, check=True)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         pytest.skip("requires permission to mount a tmpfs")
     yield SmallDisk(short_tmp_path)
     subprocess.run(["umount", "--lazy", short_tmp_path], check=True)

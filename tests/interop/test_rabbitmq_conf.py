@@ -66,7 +66,7 @@ def amqp_accepts(port, credentials, context=None):
     parameters = pika.ConnectionParameters("127.0.0.1", port, "/", credentials, ssl_options=options)
     try:
         pika.BlockingConnection(parameters).close()
-    except (pika.exceptions.AMQPError, OSError):
+    except pika.exceptions.AMQPError, OSError:
         return False
     return True
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from minibroker.recording.connection import ConnectionRecorder
 from minibroker.recording.events import Event
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 __all__ = ["SECRET", "Conversation", "content", "greeting"]
 
 SECRET = b"\0guest\0dontwritethis"
-E = TypeVar("E", bound=Event)
 
 
 def content(
@@ -94,7 +93,7 @@ class Conversation:
             "client", content(spec.BasicPublish(exchange, key), body, properties)
         )
 
-    def last(self, kind: type[E]) -> E:
+    def last[E: Event](self, kind: type[E]) -> E:
         """Return the last event, and assert its type."""
         event = self.events[-1]
         assert isinstance(event, kind), self.events

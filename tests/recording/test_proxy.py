@@ -8,7 +8,7 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from itertools import pairwise
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -24,7 +24,7 @@ from minibroker.wire.amqp.frames import method_frame
 from ..support.waiting import TIMEOUT
 from .conversation import content, greeting
 
-Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CHUNKS = st.lists(st.binary(min_size=1, max_size=300), max_size=6)
 
 

@@ -7,7 +7,7 @@ import ssl
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -33,7 +33,6 @@ from ..support.waiting import wait_until
 
 pika = require_module("pika")
 amqp = require_module("amqp")
-E = TypeVar("E", bound=Event)
 
 
 class Recorded:
@@ -43,7 +42,7 @@ class Recorded:
         self.events: list[Event] = []
         self.proxy = HostedProxy(url, self.events.append, ProxySettings(**given))
 
-    def of(self, kind: type[E]) -> list[E]:
+    def of[E: Event](self, kind: type[E]) -> list[E]:
         return [each for each in self.events if isinstance(each, kind)]
 
     def pika(self, **given: Any) -> Any:

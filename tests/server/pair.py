@@ -7,7 +7,7 @@ size.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from minibroker.server import ServerSettings
 from minibroker.server.amqp import AMQPConnection
@@ -33,7 +33,6 @@ CAPABILITIES = (
     "connection.blocked",
     "authentication_failure_close",
 )
-Record = TypeVar("Record", bound="MethodRecord")
 
 
 class FakeSocketOwner:
@@ -90,7 +89,9 @@ class Client:
         """Send methods and return the replies."""
         return self.feed(b"".join(method_frame(channel, method) for method in methods))
 
-    def ask(self, channel: int, method: MethodRecord, answer: type[Record]) -> Record:
+    def ask[Record: MethodRecord](
+        self, channel: int, method: MethodRecord, answer: type[Record]
+    ) -> Record:
         """Send a method and return its only reply, which must be of type `answer`."""
         received = self.send(channel, method)
         assert len(received) == 1, received

@@ -6,7 +6,7 @@ import logging
 import ssl
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,7 +18,7 @@ else:
     trustme = pytest.importorskip("trustme")
 
 
-Pair: TypeAlias = tuple[ssl.SSLObject, ssl.SSLObject]
+type Pair = tuple[ssl.SSLObject, ssl.SSLObject]
 
 
 @pytest.fixture(scope="module")

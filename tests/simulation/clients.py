@@ -219,7 +219,7 @@ class Client:
         for _ in range(most):
             try:
                 event = self.connection.drain(timeout)
-            except (TimeoutError, AMQPError):
+            except TimeoutError, AMQPError:
                 break
             if isinstance(event, Entry):
                 self.world.reader.identify(event)

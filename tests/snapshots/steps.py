@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import cycle
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from hypothesis import strategies as st
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["STEPS", "Driver", "Step", "topology"]
 
-Step: TypeAlias = "tuple[Any, ...]"
+type Step = "tuple[Any, ...]"
 
 DEAD = {"x-dead-letter-exchange": "dead"}
 QUORUM = {"x-queue-type": "quorum"}

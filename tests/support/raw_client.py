@@ -6,7 +6,7 @@ import socket
 import ssl
 import struct
 from contextlib import ExitStack
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 from urllib.parse import urlsplit
 
 from minibroker.wire.amqp import decode_method, spec
@@ -18,7 +18,6 @@ from .waiting import TIMEOUT
 
 FRAME_MAX = 131_072
 WITH_CONTENT = (spec.BasicDeliver, spec.BasicGetOk, spec.BasicReturn)
-Record = TypeVar("Record", bound=MethodRecord)
 
 
 class Received(NamedTuple):
@@ -184,7 +183,7 @@ class RawClient:
         """Return the next bytes from the socket, or `b""` if the server closed or reset it."""
         try:
             return self.socket.recv(1 << 20)
-        except (ConnectionResetError, ConnectionAbortedError):  # Windows raises either
+        except ConnectionResetError, ConnectionAbortedError:  # Windows raises either
             return b""
 
     # -- Methods
@@ -197,7 +196,9 @@ class RawClient:
         self.send_method(1, method)
         return self.read_method()
 
-    def ask(self, channel: int, method: MethodRecord, *expected: type[Record]) -> Record:
+    def ask[Record: MethodRecord](
+        self, channel: int, method: MethodRecord, *expected: type[Record]
+    ) -> Record:
         """Send a method and return its only reply, which must have one of the expected types."""
         self.send_method(channel, method)
         (reply,) = self.read(1)

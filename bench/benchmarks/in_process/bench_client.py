@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -21,8 +21,8 @@ from .bench_core import threads
 if TYPE_CHECKING:
     from ...conftest import OpenClient, RunRace, Sized
 
-Work: TypeAlias = Callable[[Client, list[Message]], object]
-Source: TypeAlias = Callable[[Client], Iterator[Message]]
+type Work = Callable[[Client, list[Message]], object]
+type Source = Callable[[Client], Iterator[Message]]
 
 MESSAGES = 2000
 BODY = bytes(100)

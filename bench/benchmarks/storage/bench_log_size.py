@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from ...conftest import Sized
 
-Report: TypeAlias = Callable[[list[Result]], None]
+type Report = Callable[[list[Result]], None]
 
 CHILD = Path(__file__).parent / "log_size_child.py"
 MEBIBYTE = 1 << 20

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import kombu
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 __all__ = ["KOMBU", "OURS", "Client", "Library"]
 
-Library: TypeAlias = Any
+type Library = Any
 """A module with Kombu's API."""
 
 OURS: Library = minibroker_client

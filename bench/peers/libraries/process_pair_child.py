@@ -12,11 +12,11 @@ import sys
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from itertools import islice, repeat
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...harness.messages import Message, as_bytes
 
-Side: TypeAlias = Callable[[Any], None]
+type Side = Callable[[Any], None]
 """A function that publishes a list of messages, or consumes a number of messages."""
 PREFETCH = 1000
 PIPELINE = 100

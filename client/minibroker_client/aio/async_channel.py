@@ -13,7 +13,7 @@ from functools import partial
 from inspect import isawaitable
 from math import inf
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.interrupts import interruptible, uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
 
     from .async_connection import Connection
 
-T = TypeVar("T")
 MAX_PREFETCH = 0xFFFF
 ERRORS = (AMQPError, OSError)
 CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
@@ -236,7 +235,7 @@ class Channel:
         self._lifecycle.record(method, reply)
         return reply
 
-    async def _request(
+    async def _request[T](
         self,
         send: Callable[[ChannelIO], MaybeAwaitable[T]],
         undo: Callable[[T], Coroutine[Any, Any, object]] | None = None,

@@ -49,7 +49,6 @@ class _Closable(Protocol):
     async def __aexit__(self, *details: object) -> None: ...
 
 
-F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T", bound=_Closable)
 
 

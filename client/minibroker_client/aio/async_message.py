@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.jobs.headers import ORIGINAL_KEY, ORIGINAL_QUEUE
@@ -22,10 +22,9 @@ if TYPE_CHECKING:
     from .async_channel import Channel
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
-class PropertyField(Generic[T]):
+class PropertyField[T]:
     """A property of AMQP, None where the publisher has said nothing."""
 
     def __set_name__(self, owner: type, name: str) -> None:

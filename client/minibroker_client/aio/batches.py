@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from ..exceptions import PublisherBlocked, PublisherRefused
 from ..message import returned_error
@@ -15,7 +15,7 @@ from ..transport.publishes import MandatoryPublish, nack_error
 from ..transport.steps import ChannelIO, MaybeAwaitable
 from .shells.base import AsyncShell
 
-Headers: TypeAlias = Mapping[str, Any] | None
+type Headers = Mapping[str, Any] | None
 
 
 @dataclass(slots=True, eq=False)

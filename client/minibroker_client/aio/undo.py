@@ -5,19 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from minibroker.common.interrupts import uninterruptible
 from minibroker.common.signals import is_interrupt
 
 from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable
 
-T = TypeVar("T")
 CANCEL_TIMEOUT = 5.0
 """Seconds that closing waits for consumers that are being cancelled."""
 
 
-async def result_of(future: asyncio.Future[T]) -> T:
+async def result_of[T](future: asyncio.Future[T]) -> T:
     """Await a future, which keeps running if the calling task is cancelled.
 
     `asyncio.shield` would report any later error of the future to the loop's exception handler,
@@ -57,7 +56,7 @@ class UndoTasks:
             await asyncio.wait(self._cancelling, timeout=CANCEL_TIMEOUT)
 
     @uninterruptible
-    def start(
+    def start[T](
         self, work: Coroutine[Any, Any, T], cancels_consumer: bool = False
     ) -> asyncio.Task[T]:
         """Run a coroutine as a task, to be awaited with `end_of`."""
@@ -67,17 +66,17 @@ class UndoTasks:
             task.add_done_callback(tasks.discard)
         return task
 
-    def undo(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def undo[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine as a task that is not awaited."""
         task = self.start(work)
         task.add_done_callback(_report_error)
         return task
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to its end, even if the calling task is cancelled."""
         return await self.end_of(self.start(work))
 
-    async def end_of(self, task: asyncio.Task[T]) -> T:
+    async def end_of[T](self, task: asyncio.Task[T]) -> T:
         """Await a task from `start`, which keeps running if the calling task is cancelled."""
         try:
             return await result_of(task)
@@ -85,7 +84,7 @@ class UndoTasks:
             task.add_done_callback(_report_error)
             raise
 
-    async def claim(
+    async def claim[T](
         self, reply: MaybeAwaitable[T], undo: Callable[[T], Coroutine[Any, Any, object]]
     ) -> T:
         """Await a reply. If the calling task is cancelled, `undo` receives the reply instead."""
@@ -103,7 +102,7 @@ class UndoTasks:
             raise
 
 
-async def _undo_after_reply(
+async def _undo_after_reply[T](
     reply: Awaitable[T], undo: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:
     await undo(await reply)

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 
 from ..settings.options import family_of
 
 if TYPE_CHECKING:
     from ..connection import Connection
 
-T = TypeVar("T")
 TLS_PORTS = {"amqp": 5671, "minibroker": 5671}
 """The default TLS port of each family of schemes that uses a separate port for TLS."""
 
 
-class Parameter(Generic[T]):
+class Parameter[T]:
     """A descriptor for one connection parameter. A new value takes effect at the next connect."""
 
     def __init__(self, default: Callable[[Connection], T] | None = None) -> None:

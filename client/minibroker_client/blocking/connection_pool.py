@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ..channel import Channel
 from ..exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
-from ..resource import Resource, T
+from ..resource import Resource
 
 if TYPE_CHECKING:
     from ..connection import Connection
@@ -96,7 +96,7 @@ class ChannelPool(Resource[Channel]):
         super().release(resource)
 
 
-def _end_use(
+def _end_use[T](
     pool: Resource[T], resource: T, finish_publishes: Callable[[], None], channels: list[Channel]
 ) -> None:
     """Leave nothing to a resource's next user. On failure, close it and free its pool slot."""

@@ -434,7 +434,7 @@ class Engine:
             transport = lifecycle.transport
             try:
                 return self.prepare_to_drain(lifecycle, left).drain(left)
-            except (TimeoutError, ConsumerCancelled):
+            except TimeoutError, ConsumerCancelled:
                 raise
             except self.connection.recoverable_connection_errors as error:
                 reraise_interrupt()

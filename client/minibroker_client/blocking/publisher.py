@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from ..exceptions import (
     MessageNacked,
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from ..channel import Channel
     from .unconfirmed import UnconfirmedPublishes
 
-Content: TypeAlias = tuple[str, str, bytes, Any, bool]
+type Content = tuple[str, str, bytes, Any, bool]
 """A message's exchange, routing key, body, properties record and `mandatory` flag."""
-Attempt: TypeAlias = tuple[str, str, bytes, Any, bool, float | None, float | None]
+type Attempt = tuple[str, str, bytes, Any, bool, float | None, float | None]
 """`Content`, followed by `timeout` and `confirm_timeout`."""
 
 

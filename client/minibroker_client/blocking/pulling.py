@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from minibroker.common.publish_roles import hand_out
 from minibroker.common.real_time import monotonic
@@ -55,7 +55,7 @@ from ..transport.steps import TRANSPORT_ERRORS, run
 if TYPE_CHECKING:
     from ..consumer import Consumer
 
-Arrival: TypeAlias = tuple[Delivery, Queue, ClientChannel]
+type Arrival = tuple[Delivery, Queue, ClientChannel]
 LONG_WAIT = 0.1
 """Seconds in which a new consumer can be expected to receive a ready message."""
 OPEN = ChannelState.OPEN  # a module constant is several times faster than an enum attribute

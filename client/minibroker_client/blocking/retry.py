@@ -6,13 +6,12 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from ..lifecycle.reconnect import intervals
 from ..settings.records import DELAYS, RETRIED_CALL, RetrySettings, Unset
 
 ONE_SECOND, NO_JITTER = Unset(1), Unset(0)
-T = TypeVar("T")
 
 Errback = Callable[[BaseException, Iterator[float], int], float]
 """`errback(error, intervals, retries)` returns the seconds to wait, such as `next(intervals)`."""
@@ -67,7 +66,7 @@ def _check_number(name: str, value: object) -> None:
         raise ValueError(f"{name} must be a non-negative number, got {value!r}")
 
 
-def retry_over_time(  # noqa: PLR0913 -- Kombu's signature, and the injected time
+def retry_over_time[T](  # noqa: PLR0913 -- Kombu's signature, and the injected time
     fun: Callable[..., T],
     catch: type[BaseException] | tuple[type[BaseException], ...],
     args: Sequence[Any] | None = None,

@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from minibroker.common import forks
 from minibroker.common.real_time import monotonic
@@ -44,7 +44,7 @@ from .retry import RetryPolicy
 if TYPE_CHECKING:
     from ..channel import Channel
 
-Sent: TypeAlias = tuple[str, str, bytes, Any, bool, RetryPolicy | None]
+type Sent = tuple[str, str, bytes, Any, bool, RetryPolicy | None]
 """A message's exchange, routing key, body, properties, `mandatory` flag and retry policy."""
 DEFAULT_WINDOW = 4096
 """The number of unconfirmed messages at which a publish waits, unless the program sets one."""

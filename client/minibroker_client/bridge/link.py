@@ -53,7 +53,7 @@ DEFAULT_INTERVAL_START = 0.5
 """The URL schemes for which all transport options are known, and can be validated."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
-Policy = Literal["retry", "drop", "dead-letter"]
+type Policy = Literal["retry", "drop", "dead-letter"]
 """How to handle an undeliverable message: retry it indefinitely, delete it, or dead-letter it
 through the source queue's `x-dead-letter-exchange`.
 """
@@ -130,8 +130,8 @@ _VALIDATORS: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
         ("confirm_window", "held_bytes"),
     ),
     (
-        f"one of {', '.join(get_args(Policy))}",
-        lambda value: value in get_args(Policy),
+        f"one of {', '.join(get_args(Policy.__value__))}",
+        lambda value: value in get_args(Policy.__value__),
         ("unroutable", "unfit"),
     ),
     ("true, false or a list of 'from' and 'to'", _are_sides, ("declare",)),

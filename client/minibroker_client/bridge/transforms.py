@@ -197,7 +197,7 @@ def _as_decoded(value: Any) -> Any:
     """Return a value as it is read from a socket or a data directory: a tuple as a list, etc."""
     try:
         return unpack(pack(value))
-    except (AMQPError, TypeError, ValueError):
+    except AMQPError, TypeError, ValueError:
         return value
 
 

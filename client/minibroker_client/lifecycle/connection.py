@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, MutableSet
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from operator import attrgetter
-from typing import Generic, TypeVar
 from weakref import WeakSet
 
 from minibroker.common.signals import suppress_errors
@@ -24,7 +23,6 @@ from .policy import RecoveryPolicy
 from .recovery import Rejections, Replay
 from .topology import Topology
 
-T = TypeVar("T", bound=ConnectionIO)
 EXCLUSIVE_QUEUE_TIMEOUT = 180
 """Seconds that a broker may take to notice a lost connection and release its exclusive queues. That
 is three of RabbitMQ's default heartbeat intervals.
@@ -76,7 +74,7 @@ TRANSITIONS: dict[tuple[ConnectionState, ConnectionEvent], ConnectionState] = {
 }
 
 
-class ConnectionLifecycle(Generic[T]):
+class ConnectionLifecycle[T: ConnectionIO]:
     """The state of one client connection, from its creation until it is closed.
 
     The caller must not run `establish` in two threads at once. Any thread or signal handler may

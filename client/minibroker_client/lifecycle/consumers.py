@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from minibroker.common.interrupts import interruptible
 from minibroker.common.signals import is_interrupt, suppress_errors
@@ -28,9 +28,9 @@ from .reply_texts import is_queue_unavailable
 from .topology import Topology
 
 logger = logging.getLogger(__name__)
-Prefetch: TypeAlias = tuple[spec.BasicQos, ...]
+type Prefetch = tuple[spec.BasicQos, ...]
 """The `basic.qos` calls in effect: the last per-consumer limit, then any later global limit."""
-CancelCallback: TypeAlias = Callable[[str], object]
+type CancelCallback = Callable[[str], object]
 MAX_REDECLARATIONS = 5
 """How often recovery declares an auto-delete queue or exchange again if it keeps vanishing."""
 FEW_ACKS = 10

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from minibroker.wire.amqp.spec import MethodRecord, QueueBind, QueueDeclare
 from minibroker.wire.properties import has_delay
 
@@ -11,7 +9,7 @@ from ..transport.base import PropertyValues
 from ..transport.property_records import reply_queues
 from .topology import Topology
 
-OwnQueue: TypeAlias = tuple[str, str, str]
+type OwnQueue = tuple[str, str, str]
 """The exchange and routing key of a `SimpleQueue`, and the name of its queue."""
 
 

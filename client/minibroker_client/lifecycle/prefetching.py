@@ -9,14 +9,12 @@ queue that ends with its consumer, because no other consumer could receive them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.wire.properties import PSEUDO_QUEUE
 
 from ..message import ReceivedMessage, SettledMessage
 from ..transport.deadlines import ReplyTimeout
-
-Settled = TypeVar("Settled", bound=SettledMessage)
 
 MAX_CONSUMER_TIMEOUT = 2**31 - 1
 """The consumer timeout for prefetched, unread messages, in milliseconds (24 days)."""
@@ -40,7 +38,9 @@ def without_consumer_timeout(arguments: Mapping[str, Any] | None) -> dict[str, A
     return {"x-consumer-timeout": MAX_CONSUMER_TIMEOUT, **(arguments or {})}
 
 
-def ack_and_convert(message: ReceivedMessage, kind: type[Settled]) -> Settled:
+def ack_and_convert[Settled: SettledMessage](
+    message: ReceivedMessage, kind: type[Settled]
+) -> Settled:
     """Ack a prefetched message and return a copy of it as an auto-acked message of class `kind`."""
     try:  # noqa: SIM105 -- hot path
         message.ack()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker.wire.amqp import spec
 
@@ -28,7 +28,7 @@ from .reply_texts import is_queue_unavailable
 from .topology import Bind, End, Topology, ends_of
 
 logger = logging.getLogger(__name__)
-Declaration: TypeAlias = spec.ExchangeDeclare | spec.QueueDeclare | Bind
+type Declaration = spec.ExchangeDeclare | spec.QueueDeclare | Bind
 MAX_LISTED = 10
 """The number of rejected declarations that an error message names."""
 

@@ -8,7 +8,7 @@ because the broker then deletes it.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker.wire.amqp.spec import (
     ExchangeBind,
@@ -22,10 +22,10 @@ from minibroker.wire.amqp.spec import (
     QueueUnbind,
 )
 
-Bind: TypeAlias = QueueBind | ExchangeBind
-End: TypeAlias = tuple[bool, str]
+type Bind = QueueBind | ExchangeBind
+type End = tuple[bool, str]
 """A queue or an exchange: whether it is a queue, and its name."""
-Key: TypeAlias = tuple[bool, str, str, str, str]
+type Key = tuple[bool, str, str, str, str]
 """A binding: whether it leads to a queue, its destination, source, routing key and arguments."""
 
 

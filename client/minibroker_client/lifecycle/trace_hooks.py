@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from ..settings.parameters import Parameters
 
-CurrentUrl: TypeAlias = Callable[[], Parameters | None]
+type CurrentUrl = Callable[[], Parameters | None]
 """A function that returns a client's URL, which a failover can change during an operation.
 
 `None` stands for a MiniBroker without an address, such as a data directory.
 """
-Receiver: TypeAlias = Callable[[Any], None]
+type Receiver = Callable[[Any], None]
 """The function that a transport calls with each delivery."""
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ConnectionLost, PreconditionFailed
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, MaybeAwaitable, resolve
 
-Caller: TypeAlias = Callable[[Callable[[ChannelIO], MaybeAwaitable[Any]]], MaybeAwaitable[Any]]
+type Caller = Callable[[Callable[[ChannelIO], MaybeAwaitable[Any]]], MaybeAwaitable[Any]]
 """Calls a function with the channel's current transport channel, reopening it if necessary."""
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
-
-C = TypeVar("C")
+from typing import Any, cast
 
 
 class _UnavailableConnection:
@@ -45,7 +43,7 @@ def _target_of(proxy: _UnavailableConnection) -> Any:
     return object.__getattribute__(proxy, "_target")
 
 
-def as_unavailable(connection: C) -> C:
+def as_unavailable[C](connection: C) -> C:
     """Return an object that is falsy, and otherwise behaves like `connection`.
 
     py-amqp sets `channel.connection` to `None` when the channel ends, and Kombu programs test that

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 from time import sleep
-from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.interrupts import interruptible
 from minibroker.common.real_time import monotonic
@@ -39,8 +39,6 @@ from .redis_errors import connection_forced
 if TYPE_CHECKING:
     from .model_connection import ModelConnection
 
-P = ParamSpec("P")
-T = TypeVar("T")
 STORAGE_RETRY_DELAY = 0.05
 """Seconds between the attempts of a call that waits for the data directory."""
 
@@ -83,7 +81,7 @@ class MemoryChannel:
         """Return a reply after the failed write of its method has been repeated."""
         return reply
 
-    def call_model(
+    def call_model[**P, T](
         self, method: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Call a model function and convert its errors. Not for the per-message fast path.

@@ -7,9 +7,9 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, Protocol, TypeAlias, TypeVar
+from typing import Protocol
 
-Release: TypeAlias = Callable[[], None]
+type Release = Callable[[], None]
 """A function that releases a shared broker. Call it exactly once."""
 UNREACHABLE_FROM_CHILD = (
     "a worker's child process cannot reach a broker in its parent's memory, so its messages would "
@@ -24,17 +24,14 @@ class Closable(Protocol):
         """Close the object after its last user has released it."""
 
 
-BrokerT = TypeVar("BrokerT", bound=Closable)
-
-
 @dataclass(slots=True, eq=False)
-class _SharedBroker(Generic[BrokerT]):
+class _SharedBroker[BrokerT: Closable]:
     broker: BrokerT
     users: int = 0
     keep_while: dict[object, Callable[[BrokerT], bool]] = field(default_factory=dict)
 
 
-class NamedBrokers(Generic[BrokerT]):
+class NamedBrokers[BrokerT: Closable]:
     """Reference-counted brokers by name. Thread-safe. An instance lives as long as the process."""
 
     def __init__(self, before_close: Callable[[str, BrokerT], None] | None = None) -> None:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from ..transport.base import RABBITMQ_CAPABILITIES, Address, Capabilities
 from .protocol.amqp_client import AMQPConnection
 from .protocol.connection import ProtocolConnection
 from .socket_connection import SocketConnection
 
-T = TypeVar("T")
 PORT = 5672
 TLS_PORT = 5671
 
@@ -40,7 +38,7 @@ class SocketTransport:
         """
         return SocketConnection(address, self._protocol, *self._port_and_tls(address))
 
-    async def connect_async(
+    async def connect_async[T](
         self, address: Address, connect_shell: Callable[..., Awaitable[T]], *shell_args: object
     ) -> T:
         """Connect from an event loop by calling `connect_shell`, which `aio` provides.

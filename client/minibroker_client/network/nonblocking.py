@@ -14,13 +14,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import ceil
-from typing import TypeVar
 
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 
-A = TypeVar("A")
-R = TypeVar("R")
 READ_SIZE = 256 << 10
 """The maximum number of bytes per read."""
 SMALL_READ_SIZE = 64 << 10
@@ -63,7 +60,7 @@ class _Select:
         file = connected if isinstance(connected, int) else connected.fileno()
         try:
             plain = _socket.socket(fileno=file)  # not eventlet's socket, which would block
-        except (OSError, ValueError):  # another thread closed it, which `poll` reports as ready
+        except OSError, ValueError:  # another thread closed it, which `poll` reports as ready
             reraise_interrupt()
             return True
         try:
@@ -144,7 +141,7 @@ class _TLSCalls:
         """Receive data into a buffer, like `socket.recv_into`."""
         return self._call(self._socket.recv_into, buffer)
 
-    def _call(self, function: Callable[[A], R], argument: A) -> R:
+    def _call[A, R](self, function: Callable[[A], R], argument: A) -> R:
         if self._calling:
             raise OSError("a signal interrupted a TLS operation")
         self._calling = True

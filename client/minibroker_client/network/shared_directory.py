@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.common.signals import reraise_interrupt
 from minibroker.wire.amqp import spec
@@ -24,7 +24,6 @@ from .protocol.native_client import NativeChannel, NativeConnection
 from .protocol.shell import PendingAnswer
 from .socket_connection import SocketConnection
 
-T = TypeVar("T")
 BLOCKED_TIMEOUT = 60.0
 """Seconds that a call waits while the broker blocks publishers, as for an in-process broker."""
 CONNECT_ATTEMPTS = 3
@@ -92,7 +91,7 @@ class BlockingDirectoryChannel(DirectoryChannel):
                 raise
             raise exceptions.LeaseLost.of(tag) from error
 
-    def _unless_blocked(self, wait: Callable[[float | None], T], timeout: float | None) -> T:
+    def _unless_blocked[T](self, wait: Callable[[float | None], T], timeout: float | None) -> T:
         """Call `wait`, and raise `PublisherBlocked` if a blocked broker is why it times out."""
         if timeout is None and current_deadline.get() is not None:
             return wait(None)
@@ -165,7 +164,7 @@ class DirectoryTransport:
         for _ in range(CONNECT_ATTEMPTS - 1):
             try:
                 return connect()
-            except (exceptions.ConnectionLost, exceptions.ConnectionForced):
+            except exceptions.ConnectionLost, exceptions.ConnectionForced:
                 continue
         return connect()
 

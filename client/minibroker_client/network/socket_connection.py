@@ -208,7 +208,7 @@ class SocketConnection(ConnectionExtras):
         except ReadInterrupted:  # the reply cannot be parsed now, but end of file also confirms
             if self._wire.finish(timeout):
                 self.protocol.end(None, arrived=True)
-        except (OSError, exceptions.AMQPError):
+        except OSError, exceptions.AMQPError:
             reraise_interrupt()  # otherwise the connection is already gone
         finally:
             self._end(None)
@@ -518,7 +518,7 @@ class SocketConnection(ConnectionExtras):
                 self._last_sent = now
             if not self._writer.idle:
                 self._writer.push()
-        except (OSError, ValueError):  # the application's thread detects this itself
+        except OSError, ValueError:  # the application's thread detects this itself
             busy = False  # otherwise the unsent data would be retried at every poll interval
         finally:
             self.guard.release()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from threading import RLock
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from ..exceptions import MessageReturned
 from ..lifecycle.reconnect import Outage
@@ -14,7 +14,7 @@ from ..transport.base import Capabilities, Listener, PropertyValues, Returned
 from ..transport.publishes import PublishTracker
 from ..transport.steps import MaybeAwaitable, SocketChannel, run
 
-Recovery: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+type Recovery = Callable[[], Coroutine[Any, Any, None]]
 """A part of sending that needs replies from the broker, such as opening a channel."""
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias, cast
+from typing import Any, NamedTuple, cast
 
 from minibroker.errors import LogLocked
 from minibroker.wire.amqp.spec import (
@@ -38,7 +38,7 @@ VERSION = 2
 PERSISTENT = 2
 DISK_FULL_TIMEOUT = 1.0
 """Seconds to wait for free space when the disk is full."""
-Record: TypeAlias = dict[str, Any]
+type Record = dict[str, Any]
 """A stored declaration: its `kind` and its fields, as values that fit in a field table."""
 
 

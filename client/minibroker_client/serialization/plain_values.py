@@ -68,7 +68,7 @@ class Converter:
     def _changed(self, values: Any) -> list[Any] | None:
         before = list(values)
         after = [each if type(each) in LEAVES else self.body(each) for each in before]
-        return None if all(map(is_, before, after)) else after
+        return None if all(map(is_, before, after, strict=True)) else after
 
     def _has_encoder(self, kind: type) -> bool:
         return self.is_json and typed_json.has_encoder(kind)
@@ -162,10 +162,12 @@ def _with_input_names(value: Any, dumped: Any) -> Any:
             renamed[name] = _with_input_names(getattr(value, attribute, None), item)
         return renamed
     if isinstance(dumped, dict) and len(value) == len(dumped):
-        items = map(_with_input_names, value.values(), dumped.values())
+        items = map(_with_input_names, value.values(), dumped.values(), strict=True)
         return dict(zip(dumped, items, strict=True))
     if isinstance(dumped, COLLECTIONS) and isinstance(value, COLLECTIONS):
-        return list(map(_with_input_names, value, dumped)) if len(value) == len(dumped) else dumped
+        if len(value) != len(dumped):
+            return dumped
+        return list(map(_with_input_names, value, dumped, strict=True))
     return _unless_masked(value, dumped)
 
 

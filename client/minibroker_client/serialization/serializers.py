@@ -224,7 +224,7 @@ class SerializerRegistry:
         codec = self._encoders.get(serializer) or self._codec(serializer)
         try:
             body = codec.encoder(data)
-        except (SerializerNotInstalled, EncodeError):
+        except SerializerNotInstalled, EncodeError:
             raise
         except Exception as exc:
             reraise_interrupt()
@@ -370,7 +370,7 @@ def _wrap_decoder(decoder: Decoder, content_type: str) -> Decoder:
     def read(data: Any) -> Any:
         try:
             return decoder(data) if data else data
-        except (SerializerNotInstalled, DecodeError):
+        except SerializerNotInstalled, DecodeError:
             raise
         except Exception as exc:
             reraise_interrupt()

@@ -18,7 +18,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from minibroker.common.lazy_imports import LazyModule, imported_class
 from minibroker.common.signals import reraise_interrupt
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 else:
     uuid = LazyModule("uuid")
 
-T = TypeVar("T")
 
 _DJANGO_LAZY_STRING = "django.utils.functional", "Promise"
 """The module and class name of Django's lazily translated strings."""
@@ -41,7 +40,7 @@ def _identity(value: Any) -> Any:
     return value
 
 
-def register_type(
+def register_type[T](
     t: type[T],
     marker: str | None,
     encoder: Callable[[T], Any],

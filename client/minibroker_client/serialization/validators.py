@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from minibroker.common.signals import reraise_interrupt
 
 from . import typed_json
 from .validation_errors import describe_msgspec, describe_pydantic
 
-Validator: TypeAlias = Callable[[Any], Any]
+type Validator = Callable[[Any], Any]
 """Converts a deserialized body to a type. Raises `ValueError` if the body is invalid. Its text
 omits the body's values, unlike Pydantic's error, which is its cause.
 """

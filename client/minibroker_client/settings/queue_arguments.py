@@ -13,7 +13,7 @@ def milliseconds(seconds: float | timedelta) -> int:
         seconds = seconds.total_seconds()
     try:
         return round(seconds * 1000)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise TypeError(f"expected a number of seconds or a timedelta, got {seconds!r}") from None
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any
 
-Errback: TypeAlias = Callable[[BaseException, float], object]
+type Errback = Callable[[BaseException, float], object]
 LIMITS = "max_retries", "connect_retries_timeout"
 DELAYS = "interval_start", "interval_step", "interval_max", "jitter"
 

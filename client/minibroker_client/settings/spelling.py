@@ -5,11 +5,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, ParamSpec
+from typing import Any
 
 from minibroker.common.advice import did_you_mean
-
-P = ParamSpec("P")
 
 KOMBU_ARGUMENT_HINTS = {
     "credential_provider": "pass a function as `password` instead",
@@ -18,7 +16,7 @@ KOMBU_ARGUMENT_HINTS = {
 }
 
 
-def suggest_keywords(init: Callable[P, None]) -> Callable[P, None]:
+def suggest_keywords[**P](init: Callable[P, None]) -> Callable[P, None]:
     """Decorate a constructor so that an unknown keyword argument suggests the intended one.
 
     Python's own suggestion lacks the advice on Kombu's arguments. The wrapper adds a call, so it is

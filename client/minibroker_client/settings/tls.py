@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
-Tls: TypeAlias = bool | Mapping[str, Any]
+type Tls = bool | Mapping[str, Any]
 TLS_SCHEMES = frozenset({"amqps", "minibrokers", "mqtts", "rediss", "valkeys"})
 SUPPORTED_KEYS = {
     "sqs": ("ca_certs", "cert_reqs", "certfile", "keyfile"),

@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker.common.lazy_imports import imported_class
 from minibroker.common.unix_time import EPOCH, utc_datetime
@@ -19,7 +19,7 @@ from minibroker.wire.amqp import encode_properties
 from minibroker.wire.fields import IMMUTABLE_TYPES, FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
-PerMessageProperties: TypeAlias = tuple[Any, Any, Any, Any, str | None]
+type PerMessageProperties = tuple[Any, Any, Any, Any, str | None]
 """The properties that vary per message: headers, correlation ID, message ID, timestamp,
 expiration as a string of digits.
 """
@@ -167,7 +167,7 @@ def _to_datetime(timestamp: Any) -> Any:
         return timestamp
     try:
         return utc_datetime(timestamp)
-    except (OverflowError, ValueError):  # for example, milliseconds passed as seconds
+    except OverflowError, ValueError:  # for example, milliseconds passed as seconds
         return FarTimestamp(timestamp)
 
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from threading import RLock
-from typing import Any, Literal, TypeAlias, cast
+from typing import Any, Literal, cast
 
 from minibroker.wire.amqp.spec import ExchangeDeclare
 from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
@@ -23,15 +23,15 @@ from minibroker.wire.properties import DELAYED_EXCHANGE, has_delay
 from ..exceptions import AccessRefused, MessageNacked
 from .base import Capabilities, PropertyValues, Returned
 
-Waiter: TypeAlias = Callable[[bool], None]
+type Waiter = Callable[[bool], None]
 """A one-shot callback. It receives `True` if the awaited confirms arrived, `False` if they never
 will.
 """
-Content: TypeAlias = tuple[str, str, bytes]
+type Content = tuple[str, str, bytes]
 """A message's exchange, routing key and body."""
-Variant: TypeAlias = tuple[str | None, str]
+type Variant = tuple[str | None, str]
 """A message's ID and the `repr` of its headers."""
-Outcome: TypeAlias = Literal["confirmed", "returned", "nacked", "forbidden", "refused", "unknown"]
+type Outcome = Literal["confirmed", "returned", "nacked", "forbidden", "refused", "unknown"]
 """The end of a publish. Only a confirmed message may be deleted by its sender.
 
 | Outcome | Meaning | Sending it again |

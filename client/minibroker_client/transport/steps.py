@@ -9,21 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import isawaitable
-from typing import Any, Protocol, Self, TypeAlias, TypeVar, cast
+from typing import Any, Protocol, Self, cast
 
 from minibroker.wire.amqp import spec
 
 from ..exceptions import MiniBrokerClientError
 from .base import Arguments, ChannelExtras, Delivery, Fetched, Listener, PropertyValues
 
-T = TypeVar("T")
-MaybeAwaitable: TypeAlias = Awaitable[T] | T
+type MaybeAwaitable[T] = Awaitable[T] | T
 """The result of a transport call. Pass it to `resolve`."""
 TRANSPORT_ERRORS = (MiniBrokerClientError, OSError)
 """The errors that a transport raises when it is lost or when the broker rejects a call."""
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a shared coroutine on a blocking transport, and return its result."""
     try:
         coroutine.send(None)
@@ -37,7 +36,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise TypeError("a blocking transport returned an awaitable")
 
 
-async def resolve(value: MaybeAwaitable[T]) -> T:
+async def resolve[T](value: MaybeAwaitable[T]) -> T:
     """Return the result of a transport call, awaiting it if necessary."""
     return cast("T", await value if isawaitable(value) else value)
 
@@ -202,7 +201,7 @@ class SocketChannel(Protocol):
         give flow control a different one. Only for the blocking client.
         """
 
-    def wait_unless_stalled(self, wait: Callable[[float], T], timeout: float) -> T:
+    def wait_unless_stalled[T](self, wait: Callable[[float], T], timeout: float) -> T:
         """Call `wait(seconds)` until it returns, on behalf of a publish that has a `timeout`.
 
         Raises `TimeoutError` or `PublisherBlocked` if the broker has stopped reading. A confirm

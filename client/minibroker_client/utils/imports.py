@@ -35,7 +35,7 @@ def symbol_by_name(
         return getattr(module, symbol) if symbol else module
     except ValueError as error:
         raise ValueError(f"cannot import {name!r}: {error}") from error
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         if default is None:
             raise
         return default

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import RLock
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 __all__ = ["cached_property"]
 
-T = TypeVar("T")
 
-
-class cached_property(Generic[T]):  # noqa: N801 -- Kombu's name, and Python's
+class cached_property[T]:  # noqa: N801 -- Kombu's name, and Python's
     """A thread-safe `functools.cached_property` with hooks for setting and deleting the value.
 
     `fset(instance, value)`, or a function decorated with `@name.setter`, returns the value to

@@ -8,14 +8,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from typing import TypeAlias, TypeVar
 
 from minibroker.common.signals import raised_by_signal_handler
 
 from ..exceptions import DoNotRetry, SendManyError, SerializationError
 
-E = TypeVar("E", bound=BaseException)
-ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
+type ErrorClasses = tuple[type[BaseException], ...]
 MAX_TEXT_LENGTH, MAX_TRACE_LENGTH = 1000, 4000
 """Limits in characters, because all headers together must fit into one frame."""
 SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
@@ -120,13 +118,13 @@ def ends_the_program(error: BaseException) -> bool:
     return isinstance(error, SystemExit) and raised_by_signal_handler(error)
 
 
-def with_private_cause(error: E) -> E:
+def with_private_cause[E: BaseException](error: E) -> E:
     """Mark an error whose cause has a body's values, which logs and dead letters must omit."""
     vars(error)["_has_private_cause"] = True
     return error
 
 
-def typical_of_stop(error: E, lag: float = STOP_LAG) -> E:
+def typical_of_stop[E: BaseException](error: E, lag: float = STOP_LAG) -> E:
     """Mark an error that is no fault of a handler, if its worker stops within `lag` seconds."""
     vars(error)["_stop_lag"] = lag
     return error

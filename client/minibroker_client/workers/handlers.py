@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import islice
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..queue import Queue
 from ..settings.queue_arguments import milliseconds
@@ -15,7 +15,7 @@ from ..transport.base import Arguments
 from .failures import ErrorClasses, ErrorRules
 from .models import Model
 
-Delay: TypeAlias = float | timedelta
+type Delay = float | timedelta
 MAX_DELAYS = 100
 """The maximum length of `backoff`. Each different delay needs a queue."""
 NO_GENERATORS = (

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TypeAlias
 
 MAX_DELIVERIES = 1000
 """The limit that replaces a quorum queue's delivery limit, for handlers that keep requeuing."""
@@ -98,7 +97,7 @@ class Failed:
     is_expected: bool
 
 
-Event: TypeAlias = Redelivered | Overdue | Released | Crashed | Failed
+type Event = Redelivered | Overdue | Released | Crashed | Failed
 
 
 def decide(event: Event, history: History, rules: Rules) -> Action:

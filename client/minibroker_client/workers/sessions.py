@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..aio.connecting import prepare_connection
 from ..exceptions import LeaseLost
@@ -26,7 +26,7 @@ from .dialects import dialect_for
 from .failover import Failover
 from .stalls import StallWatch
 
-Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
+type Url = str | Sequence[str] | EmbeddedBroker
 MIN_PROBE_TIMEOUT = 1.0
 
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import TypeAlias
 
 from ...admin.api import (
     BACKEND_COMMANDS,
@@ -44,7 +43,7 @@ from .objects import OBJECTS, run_close, run_declare, run_delete, string_pairs
 from .tail import OUTCOMES, run_tail
 from .text import print_notice, print_requeue_plan
 
-Run: TypeAlias = Callable[[Api, Namespace], int | None]
+type Run = Callable[[Api, Namespace], int | None]
 """A command's implementation. Returns the exit status; `None` means 0."""
 
 NOT_ON_BACKENDS = {
@@ -215,7 +214,7 @@ def _local_time(text: str) -> str:
     try:
         time = datetime.fromisoformat(today + text)
         return (time if time.tzinfo else time.astimezone()).isoformat()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ArgumentTypeError(
             f"expected a time such as 14:30 or 2030-01-31T14:30, not {text!r}"
         ) from None

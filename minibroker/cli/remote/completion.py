@@ -144,6 +144,6 @@ def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
         vhost = given["vhost"] if "vhost" in given else api.default_vhost()[0]
         path = (kind, vhost) if kind in {"exchanges", "policies", "queues"} else (kind,)
         found = api.request("GET", *path, query={"columns": "name"}, timeout=TIMEOUT)
-    except (RequestRejected, Unreachable, ValueError):
+    except RequestRejected, Unreachable, ValueError:
         return []
     return [each["name"] for each in found if each["name"]]

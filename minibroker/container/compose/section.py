@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...node.option_error import OptionError
 from .documents import Replacement
@@ -22,7 +22,7 @@ _WORD = re.compile(rf"""(?:[^ \t\r\n'"\\]++|{_QUOTED.pattern})++|(?P<open>['"\\]
 """A shell word, as for `shlex.split`, whose time is quadratic in the length of a word."""
 
 
-Layer: TypeAlias = tuple[Any, Source]
+type Layer = tuple[Any, Source]
 
 
 @dataclass(slots=True)

@@ -134,7 +134,7 @@ def _has_client(service: Service, broker: Service) -> bool:
 def _may_be_server(service: Service) -> bool:
     try:
         return service.starts_server()
-    except (OptionError, OSError):
+    except OptionError, OSError:
         return True
 
 

@@ -166,7 +166,7 @@ def _load(directory: Path, env_files: Sequence[Path] = (), here: Path | None = N
     try:
         for each in dict.fromkeys([here or directory, directory]):
             variables = dict(with_env_files(variables, each, Budget(), env_files))
-    except (OptionError, ProjectTooLarge, OSError):
+    except OptionError, ProjectTooLarge, OSError:
         found = [x for x in all_projects() if x.directory == unnamed.directory]
         new = Project.load(directory, os.environ.get(NAME, ""))
         return max(filter(_has_shell_name, found), key=lambda each: bool(each.run), default=new)

@@ -125,6 +125,6 @@ def _check_port(words: Sequence[str]) -> int:
         return 127
     try:
         socket.create_connection((words[index], int(words[index + 1]))).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return CONNECTION_REFUSED["nc"]
     return 0

@@ -148,7 +148,7 @@ def _previous_run(directory: NodeDirectory, parent_pid: int | None) -> PreviousR
     """Return the last run of a node that the parent has started."""
     try:
         previous: PreviousRun = json.loads(directory.options.read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return previous if previous["parent"] == parent_pid else None
 

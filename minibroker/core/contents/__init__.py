@@ -29,7 +29,6 @@ from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
 
-T = TypeVar("T")
 DEFAULT_PAGE_SIZE = 50
 """The default number of messages per page."""
 
@@ -337,7 +336,7 @@ class Contents:
 
     # -- Shared helpers
 
-    def _run_steps(self, host: VHost, steps: Steps[T]) -> T:
+    def _run_steps[T](self, host: VHost, steps: Steps[T]) -> T:
         """Run a generator in time slices under the broker lock, and return its result."""
         results: list[T] = []
 

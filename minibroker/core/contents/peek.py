@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
 
 from ...common.real_time import monotonic
 from ...common.time_slices import PAUSE
@@ -42,7 +41,7 @@ SEARCH_SECONDS = 0.25
 """The time after which a search returns the page that it has so far."""
 
 
-Messages: TypeAlias = Iterator[tuple[Cursor, PeekedMessage]]
+type Messages = Iterator[tuple[Cursor, PeekedMessage]]
 
 
 @dataclass(slots=True)

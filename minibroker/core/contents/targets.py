@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from ...errors import AccessRefused
 from ...jobs.names import dead_queue
@@ -27,7 +26,7 @@ REQUEUED_FROM = "x-requeued-from"
 """The header that names the queue from which a dead-lettered message was requeued."""
 REQUEUE_COUNT = "x-requeue-count"
 """The header that counts how often a message has been requeued from a dead-letter queue."""
-SkipReason: TypeAlias = str
+type SkipReason = str
 NOT_SELECTED: SkipReason = ""
 """The skip reason for a message that the operation does not select. It is not reported."""
 
@@ -52,7 +51,7 @@ class PlannedMove:
         self.vhost.dead_letters.deliver(message, queues)
 
 
-MoveTarget: TypeAlias = Callable[[Message], PlannedMove | SkipReason]
+type MoveTarget = Callable[[Message], PlannedMove | SkipReason]
 """A function that plans a move or returns a skip reason, such as `to_queue`."""
 
 

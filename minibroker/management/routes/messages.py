@@ -60,7 +60,7 @@ def _publish(request: ApiRequest) -> object:
         payload, key, properties = payload_of(body), body.text("routing_key"), properties_of(body)
         with request.channel() as channel:
             return {"routed": publish(channel, request.exchange_name(), key, payload, properties)}
-    except (ApiError, TypeError, ValueError):
+    except ApiError, TypeError, ValueError:
         request.exchange()  # the 404 takes precedence, but the history must record the message
         raise
 
@@ -102,7 +102,7 @@ def properties_of(body: JsonObject) -> Properties:
     if (seconds := found.get("timestamp")) is not None:
         try:
             found["timestamp"] = utc_datetime(seconds)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise bad_request(
                 f"timestamp: {seconds} is out of range for a Unix time in seconds"
             ) from None

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, product
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import anyio
 from starlette.applications import Starlette
@@ -48,7 +48,7 @@ SIZE = "message_size_bytes"
 PROTOCOL = {"protocol": "amqp091"}
 """The protocol label for all clients, whichever protocol they actually use."""
 
-Labels: TypeAlias = dict[str, str]
+type Labels = dict[str, str]
 
 # The metrics of each kind of object, mapped to fields of the HTTP API. The outer keys are
 # RabbitMQ's metric families, which `/metrics/detailed` accepts as its `family` parameter.

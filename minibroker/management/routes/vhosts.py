@@ -78,7 +78,7 @@ def _put(request: ApiRequest) -> object:
             # GET reports an unset type as "undefined".
             default_queue_type=None if kind in {"", "undefined"} else kind,
         )
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         if not existed:
             broker.delete_vhost(name)
         raise

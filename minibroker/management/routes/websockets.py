@@ -184,7 +184,7 @@ class ClientWebSocket:
                     await self._send(data)
                 if ending:
                     await self._socket.close()
-            except (WebSocketDisconnect, RuntimeError):
+            except WebSocketDisconnect, RuntimeError:
                 # Starlette and uvicorn raise these if the socket closed before they reported it.
                 return
             if self._connection.reading:

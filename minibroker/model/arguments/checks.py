@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TypeAlias
 
 from ...wire.fields import FieldValue, type_class, type_name
 from .formatting import erlang_string
 
-Check: TypeAlias = Callable[[FieldValue], str | None]
+type Check = Callable[[FieldValue], str | None]
 
 MAX_EXPIRY = 315_360_000_000
 """Maximum message TTL, `expiration` and `x-expires`: ten years, in milliseconds."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TypeAlias, cast
+from typing import cast
 
 from ...errors import InternalError, PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
@@ -15,7 +15,7 @@ from .formatting import erlang_term, invalid_argument, resource_label
 from .settings import QueueKind
 from .table import consumer_arguments
 
-StreamOffset: TypeAlias = str | int | datetime | timedelta
+type StreamOffset = str | int | datetime | timedelta
 
 
 @dataclass(slots=True)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias, cast
+from typing import Literal, cast
 
 from ...wire.fields import Table
 from .formatting import resource_label
 
-QueueKind: TypeAlias = Literal["classic", "quorum", "stream"]
-Overflow: TypeAlias = Literal["drop-head", "reject-publish", "reject-publish-dlx"]
+type QueueKind = Literal["classic", "quorum", "stream"]
+type Overflow = Literal["drop-head", "reject-publish", "reject-publish-dlx"]
 KINDS: tuple[QueueKind, ...] = ("classic", "quorum", "stream")
 
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ..profile import Profile
 from . import checks
 from .checks import Check
 from .settings import KINDS, QueueKind
 
-PolicyPrecedence: TypeAlias = Literal["", "ignored", "argument wins", "policy wins", "lower wins"]
-BackendSupport: TypeAlias = Literal["supported", "ignored", "rejected"]
+type PolicyPrecedence = Literal["", "ignored", "argument wins", "policy wins", "lower wins"]
+type BackendSupport = Literal["supported", "ignored", "rejected"]
 
 
 @dataclass(frozen=True, slots=True)

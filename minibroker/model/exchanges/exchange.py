@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
@@ -23,11 +23,11 @@ from .store import AbstractExchangeStore
 if TYPE_CHECKING:
     from ..vhost import VHost
 
-Destination: TypeAlias = "BaseQueue | Exchange"
+type Destination = "BaseQueue | Exchange"
 """The target of a binding. Compared by identity."""
 
-BindingIdentity: TypeAlias = "tuple[Destination, str, Hashable]"
-RoutePattern: TypeAlias = "tuple[Hashable, ...] | bytes | None"
+type BindingIdentity = "tuple[Destination, str, Hashable]"
+type RoutePattern = "tuple[Hashable, ...] | bytes | None"
 
 
 @dataclass(slots=True, eq=False)

@@ -15,7 +15,7 @@ from datetime import datetime
 from decimal import Decimal
 from math import isnan
 from operator import attrgetter
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, ClassVar
 
 from ...errors import PreconditionFailed
 from ...wire.amqp.encoded_properties import EncodedProperties, select_fields, select_headers
@@ -31,7 +31,7 @@ X_MATCH = "x-match"
 TIMESTAMP_TYPES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
-RequiredHeader: TypeAlias = "tuple[str, FieldValue]"
+type RequiredHeader = "tuple[str, FieldValue]"
 """The name and value of a header that a binding requires."""
 
 _order = attrgetter("order")
@@ -117,7 +117,7 @@ class HeadersExchange(Exchange):
             if (by_key := conditions.get(name)) is not None:
                 try:
                     key = _value_key(value, self.exact, True)
-                except (TypeError, ValueError):
+                except TypeError, ValueError:
                     return None
                 if key in by_key:
                     met.append(by_key[key])

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
     from .classic import Queue
     from .quorum import QuorumEntry, QuorumQueue
 
-Resource: TypeAlias = tuple[Literal["queue", "exchange"], str]
+type Resource = tuple[Literal["queue", "exchange"], str]
 """The kind and name of a queue or exchange, which need not exist."""
 
 DUE_BY_REASON = {"expired": -1, "rejected": -2, "delivery_limit": -3}

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heappop
 from itertools import chain
-from typing import TypeAlias
 
 from ..message import ExtendedMessage, Message
 from ..message_size import encoded_size
@@ -96,7 +95,7 @@ class Page:
         return f"<Page of {len(self)} entries from {self.seqs[0]} on>"
 
 
-PageOrEntry: TypeAlias = Page | Entry
+type PageOrEntry = Page | Entry
 """An element between head and tail: a page, or an entry that the log alone cannot rebuild."""
 
 

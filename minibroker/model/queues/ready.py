@@ -12,14 +12,14 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from .entry import Entry
 
 if TYPE_CHECKING:
     from .paged import PageOrEntry
 
-NewFifo: TypeAlias = "Callable[[], Fifo]"
+type NewFifo = "Callable[[], Fifo]"
 
 REQUEUED_FIRST_RANK = -1000
 """The rank of requeued entries that are delivered ahead of all priorities."""
@@ -353,7 +353,7 @@ class TwoPriorityLevels(PriorityLevels):
         return super().clear()
 
 
-ReadyEntries: TypeAlias = Fifo | PriorityLevels
+type ReadyEntries = Fifo | PriorityLevels
 """The container type for a queue's ready entries."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ...common.process_memory import available_memory
 from ...server.protocols import ListenerProtocol
@@ -61,7 +61,7 @@ PROFILE_FLAGS = {
 ALWAYS_PERMITTED = ("amqp_address_v1", "management_metrics_collection")
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 
-Table: TypeAlias = dict[str, str]
+type Table = dict[str, str]
 """The keys and values of a `[[listen]]` table."""
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias
 
 from ...model.users import GUEST
 from ...server.protocols import BY_PLUGIN, MANAGEMENT, OPTIONAL_SECTIONS, PROTOCOLS
@@ -18,7 +17,7 @@ from ..option_error import OptionError
 from .syntax import Entry
 from .terms import Term, parse_file, parse_term
 
-Setting: TypeAlias = tuple[str, str, Term]
+type Setting = tuple[str, str, Term]
 """An application, the name of one of its settings, and the value."""
 
 PREFIXES = {

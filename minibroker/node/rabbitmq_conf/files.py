@@ -196,7 +196,7 @@ def _exists(file: Path) -> bool:
     """Return whether a file exists. Raises `OSError` if its directory cannot be searched."""
     try:
         file.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import TypeAlias
 
 from ...model.message import Message
 from ...model.queues import Consumer, Entry
@@ -25,7 +24,7 @@ _pack_frame = struct.Struct(">BHI").pack
 _pack_body = struct.Struct(">4sI").pack
 _pack_mark = struct.Struct(">cBH").pack
 _END = b"\xce"
-Template: TypeAlias = tuple[Callable[..., bytes], bytes, bytes, bytes, bytes]
+type Template = tuple[Callable[..., bytes], bytes, bytes, bytes, bytes]
 """A function that packs the method frame and the start of the header frame, its three constant
 arguments, and the bytes between the properties and the size of the body frame.
 """

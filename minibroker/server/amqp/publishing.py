@@ -206,7 +206,7 @@ class PublishReader:
             if key_at + fields[key_at] + 2 != len(fields) or fields[-1] > 1:
                 return None
             exchange, routing_key = fields[3:key_at].decode(), fields[key_at + 1 : -1].decode()
-        except (IndexError, UnicodeDecodeError):
+        except IndexError, UnicodeDecodeError:
             return None
         if len(self._methods) >= CACHE_SIZE:
             self._methods.clear()

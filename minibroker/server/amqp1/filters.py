@@ -7,7 +7,7 @@ documentation, "Stream Filtering"; RabbitMQ's `rabbit_amqp_session` for the allo
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from ...wire.amqp1.records import MessageProperties
@@ -16,7 +16,7 @@ from ...wire.amqp1.values import Described, Symbol, UnsignedLong
 from .conversion import to_field
 from .sql import BadExpression, compile_filter
 
-Matches: TypeAlias = Callable[[Sections], bool]
+type Matches = Callable[[Sections], bool]
 PROPERTIES, APPLICATION, SQL = "properties", "application-properties", "sql"
 EXPRESSIONS: dict[object, str] = {
     "amqp:properties-filter": PROPERTIES,

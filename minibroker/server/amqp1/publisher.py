@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotFound
 from ...model.access import AnswerPending
@@ -25,7 +25,7 @@ from .conversion import lazy_properties, to_properties
 from .session import SETTLED, UNSETTLED, Link, Session
 from .unsettled import SERIAL_MODULUS
 
-PrefixCache: TypeAlias = dict[tuple[PublishTarget | None, bytes], tuple[PublishTarget, Properties]]
+type PrefixCache = dict[tuple[PublishTarget | None, bytes], tuple[PublishTarget, Properties]]
 """Decoded targets and properties, by a link's target and the bytes before the body."""
 CACHE_SIZE = 1000
 MAX_CACHED_PREFIX = 256

@@ -16,13 +16,13 @@ from dataclasses import fields
 from decimal import Decimal
 from functools import partial
 from math import isfinite
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from ...wire.amqp1.records import MessageProperties
 from ...wire.amqp1.sections import Sections
 
-Term: TypeAlias = Callable[[Sections], Any]
+type Term = Callable[[Sections], Any]
 """Evaluates a subexpression for a message. Strings evaluate to bytes, and unknown to `None`."""
 
 MAX_LENGTH = 4096

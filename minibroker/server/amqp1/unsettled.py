@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
 SERIAL_MODULUS = 1 << 32
 """Delivery IDs and transfer IDs wrap around at this value."""
 BLOCK_SIZE = 256
 _BLOCKS = SERIAL_MODULUS // BLOCK_SIZE
 
 
-class Unsettled(Generic[T]):
+class Unsettled[T]:
     """Values by delivery ID.
 
     IDs are grouped in blocks, so that a wide range that contains few deliveries costs neither a

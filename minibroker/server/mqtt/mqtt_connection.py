@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
 from ...model.access import AnswerPending
@@ -41,7 +41,6 @@ from .sender import MAX_TOPIC_ALIASES
 from .session import MAX_SESSION_EXPIRY, Session, prepare_checks
 from .subscriptions import Subscription
 
-T = TypeVar("T")
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """The supported protocol levels, and RabbitMQ's display name for each."""
 MAX_CONNECT_SIZE = 65_536
@@ -193,7 +192,7 @@ class MQTTConnection(ServerConnection):
         self.owner.wake()
         return False
 
-    def _until_answered(self, operation: Callable[[], T]) -> Generator[str, None, T]:
+    def _until_answered[T](self, operation: Callable[[], T]) -> Generator[str, None, T]:
         """Run an operation of a request, and repeat it after each `AnswerPending`."""
         while True:
             try:

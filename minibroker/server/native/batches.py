@@ -69,7 +69,7 @@ class NativeChannel(ServerChannel):
                     break
                 try:
                     publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
-                except (PublishDeferred, AnswerPending, ChannelException):
+                except PublishDeferred, AnswerPending, ChannelException:
                     self._defer_rest(payload, route, index + 1)  # a closing channel counts them
                     raise
                 except (TypeError, ValueError) as error:

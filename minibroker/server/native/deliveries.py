@@ -106,7 +106,7 @@ class NativeDeliveryEncoder:
         if packed is None:
             try:
                 packed = pack_properties(properties)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 if not self._items:
                     self._consumer = None  # the frame is still empty
                 raise

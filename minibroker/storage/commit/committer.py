@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from ...common.interrupts import interruptible, uninterruptible
 from ...common.real_time import monotonic
@@ -26,7 +25,6 @@ from .options import DurabilityOptions, SyncPolicy
 from .worker import CommitWorker
 from .writer import NO_PROCESS, LogWriter, logger
 
-T = TypeVar("T")
 COMPRESSION_THRESHOLD = 1024
 """Minimum body size, in bytes, at which compression is worthwhile."""
 DISK_RECHECK_TIMEOUT = 1.0
@@ -179,7 +177,7 @@ class Committer(AbstractCommitter):
         if self.worker is not None:
             self.worker.notify_work()
 
-    def run_with_own_commit(self, publish: Callable[[], T]) -> T:
+    def run_with_own_commit[T](self, publish: Callable[[], T]) -> T:
         """Call a function that commits its own changes, without waking the worker for them."""
         if (worker := self.worker) is None:
             return publish()

@@ -71,7 +71,7 @@ class Compactor:
         self._checkpoint_due = 0
         self._schedule_checkpoint()
         self._rewrite: Rewrite | None = None
-        self._steps: Generator[int, None, None]
+        self._steps: Generator[int]
         self._next_step = 0.0
         self._next_full_disk_checkpoint = 0.0
         self._syncs_seen = -1

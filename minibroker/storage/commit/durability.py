@@ -324,7 +324,7 @@ def close_all() -> None:
     for each in list(_open_logs):
         try:
             each.close(at_exit=True)
-        except (LogError, OSError):
+        except LogError, OSError:
             pass
         except Exception as error:  # noqa: BLE001 -- logged; the remaining logs must be closed
             each.clock.model.on_error("closing a data directory at exit", error)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from ...common.real_time import monotonic
 from ...common.time_slices import PAUSE, run_in_slices
@@ -12,8 +11,6 @@ from .writer import LogWriter
 
 COMMIT_INTERVAL = 0.005
 """Seconds of other work after which the pending changes are committed."""
-
-T = TypeVar("T")
 
 
 class Pacer:
@@ -23,13 +20,13 @@ class Pacer:
         self._writer = writer
         self._pause_at = monotonic() + COMMIT_INTERVAL
 
-    def paced(self, items: Iterable[T]) -> Iterator[T]:
+    def paced[T](self, items: Iterable[T]) -> Iterator[T]:
         """Yield items for work that needs no lock, and pause between them."""
         for item in items:
             yield item
             self._pause_if_due()
 
-    def run_locked(self, work: Callable[[T], None], items: Iterable[T]) -> None:
+    def run_locked[T](self, work: Callable[[T], None], items: Iterable[T]) -> None:
         """Call `work` for each item with the broker lock held, and release the lock regularly."""
         remaining = iter(items)
 

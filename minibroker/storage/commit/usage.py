@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TypeAlias
 
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
@@ -15,7 +14,7 @@ from ...model.queues import BaseQueue, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, PageOrEntry
 from ...model.vhost import VHost
 
-Holder: TypeAlias = BaseQueue | DelayedExchange
+type Holder = BaseQueue | DelayedExchange
 
 
 def stored_size(piece: PageOrEntry) -> int:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from itertools import pairwise
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from zlib import crc32
 
 from ...errors import LogCorrupt
@@ -72,7 +72,7 @@ class CorruptRange(NamedTuple):
         return Problem(self.file, self.start, self.reason)
 
 
-Item: TypeAlias = Record | CorruptRange
+type Item = Record | CorruptRange
 
 
 # -- Consecutive records

@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, filterfalse
-from typing import TypeAlias
 
 from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
@@ -29,7 +28,7 @@ from .stores import BaseStore, DelayedExchangeStore, QueueStore, requeue_row
 
 PAGES_PER_RECORD = 512
 """Maximum number of pages in one record."""
-RecordBuilder: TypeAlias = Callable[[list[Entry]], Iterator[JournalRecord]]
+type RecordBuilder = Callable[[list[Entry]], Iterator[JournalRecord]]
 """A function that builds a queue's checkpoint records, given the queue's unacked entries."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from zlib import crc32
 
 import lz4.block
@@ -54,7 +54,7 @@ PRIORITIES = range(256)
 NO_PRIORITY = -1
 PENDING = -1
 """The placeholder position of a message that will be written by the next commit."""
-Item: TypeAlias = "Any"
+type Item = "Any"
 """An item of a batch: an entry, the kind and payload of another record, or an `Outcome`."""
 MAX_STORE_REFS = 0xFFFF
 """Maximum number of store references in one record."""
@@ -86,7 +86,7 @@ def _encoded_properties(properties: Properties) -> bytes:
     """
     try:
         return encode_properties_cached(properties)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         properties.encoded = encode_properties(_encodable_properties(properties))
         return properties.encoded
 
@@ -107,7 +107,7 @@ def _encodable_properties(properties: Properties) -> Properties:
 def _is_encodable(**values: Any) -> bool:
     try:
         encode_properties(Properties(**values))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing
 from itertools import chain, groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import TypeAlias
 
 from ...common.userfiles import absolute_path
 from ...errors import LogError
@@ -23,9 +22,9 @@ from ..segments.windows import disk_file_system
 from .checkpoint import checkpoint_name, is_checkpoint
 from .opening import open_storage
 
-Chunk: TypeAlias = tuple[str, bytes]
+type Chunk = tuple[str, bytes]
 """A file name, and the next part of that file."""
-Chunks: TypeAlias = Generator[Chunk, None, None]
+type Chunks = Generator[Chunk]
 
 
 def open_segments(log: Log, end: int, cleanup: ExitStack) -> Iterator[Chunk]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from ...common.descriptors import explain_error
 from ...errors import InternalError, LogCorrupt
@@ -37,8 +37,6 @@ for spilling.
 RECORD_OVERHEAD = 100
 """The approximate size of a message record without its body, in bytes."""
 READ_ERRORS = (LogCorrupt, OSError, *DECODE_ERRORS)
-
-QueueT = TypeVar("QueueT", bound=Queue | Stream)
 
 
 class BaseStore:
@@ -152,7 +150,7 @@ class BaseStore:
         self.dirty = False
 
 
-class QueueStore(BaseStore, AbstractQueueStore, Generic[QueueT]):
+class QueueStore[QueueT: Queue | Stream](BaseStore, AbstractQueueStore):
     """The store of a durable queue: records changes to its entries and loads paged-out ones."""
 
     __slots__ = ("queue",)

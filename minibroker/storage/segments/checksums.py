@@ -29,7 +29,7 @@ def large_crc32(data: bytes, seed: int) -> int:
 def _fastest_crc32() -> Callable[[bytes, int], int]:
     try:
         from zlib_ng import zlib_ng  # noqa: PLC0415 -- optional, and only needed for large bodies
-    except (ImportError, OSError):  # An import also fails when no file descriptor is free.
+    except ImportError, OSError:  # An import also fails when no file descriptor is free.
         return zlib.crc32
     return zlib_ng.crc32
 

@@ -12,7 +12,6 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TypeAlias
 
 from ...common.forks import on_fork
 from ...common.real_time import monotonic
@@ -22,7 +21,7 @@ from .lock import LOCK_FILE, DirectoryLock
 from .segment import is_segment
 from .windows import disk_file_system
 
-Version: TypeAlias = tuple[int, int, int]
+type Version = tuple[int, int, int]
 """A directory's device and inode numbers, and its change time in nanoseconds."""
 FINE_TICK, COARSE_TICK = 0.02, 2.0
 """The resolution of change times in seconds: normally, and if they are rounded as on FAT."""
@@ -176,7 +175,7 @@ class LockedDirectory(DiskFileSystem):
 def _version(path: str) -> Version:
     try:
         found = os.stat(path)  # noqa: PTH116 -- on the hot path
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return 0, 0, 0
     return found.st_dev, found.st_ino, found.st_ctime_ns
 
@@ -185,6 +184,6 @@ def _identity(path: str, directory: int | None = None) -> tuple[int, int] | None
     """Return a file's device and inode numbers, or `None` if it does not exist."""
     try:
         found = os.stat(path, dir_fd=directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return found.st_dev, found.st_ino

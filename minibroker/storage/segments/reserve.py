@@ -12,12 +12,10 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import TypeVar
 
 from .filesystem import File, FileSystem, write_pieces
 from .space import free_space
 
-T = TypeVar("T")
 RESERVE_FILE = "reserve"
 DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 BLOCK = 4096
@@ -74,7 +72,7 @@ class DiskReserve:
                 return
             size = min(self.held + step, self.size)
 
-    def retry(self, operation: Callable[[], T], error: OSError, size: int) -> T:
+    def retry[T](self, operation: Callable[[], T], error: OSError, size: int) -> T:
         """Repeat an operation that needs about `size` bytes, if `error` means a full disk."""
         with self._lock:
             while self.held and self._is_lack_of_space(error):

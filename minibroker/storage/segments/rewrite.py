@@ -99,7 +99,7 @@ class Rewrite:
         self._log = log
         self._positions = positions
 
-    def __iter__(self) -> Generator[int, None, None]:
+    def __iter__(self) -> Generator[int]:
         index = self.new.index
         assert index is not None
         files, identity = self._log.files, self._log.identity

@@ -12,11 +12,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
 from threading import Lock, RLock
-from typing import TypeVar
 
 from .filesystem import TEMP_SUFFIX, DiskFileSystem, File
-
-Result = TypeVar("Result")
 
 _FLAGS = os.O_RDWR | getattr(os, "O_BINARY", 0)
 RETRY_TIMEOUT = 2.0
@@ -237,12 +234,12 @@ def _link_or_copy(path: str, aside: str) -> None:
         shutil.copyfile(path, aside)
 
 
-def retry_on_windows(step: Callable[[], Result]) -> Result:
+def retry_on_windows[Result](step: Callable[[], Result]) -> Result:
     """Call `step`. On Windows, retry it briefly while another process has its file open."""
     return _retry(step) if os.name == "nt" else step()
 
 
-def _retry(step: Callable[[], Result]) -> Result:
+def _retry[Result](step: Callable[[], Result]) -> Result:
     """Call `step`, retrying on `PermissionError` for up to `RETRY_TIMEOUT` seconds.
 
     The error occurs while another program has the file open.

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial, wraps
-from typing import Any, TypeAlias
+from typing import Any
 
 from ..faults import Faults
 from ..libraries import ACKS, imported_methods
@@ -43,7 +43,7 @@ from .errors import (
 from .handoffs import Handoffs
 from .signals import ignore_signal_handlers
 
-ErrorTypes: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
+type ErrorTypes = type[BaseException] | tuple[type[BaseException], ...]
 CANCEL_ROUNDS, CANCEL_TIMEOUT = 10, 0.1
 """The number of attempts to end the tasks of a crashed coroutine, and the seconds for each."""
 UNHANDLED_NOTE = (
@@ -343,7 +343,7 @@ class _PendingAck:
         while not self.is_processed():  # noqa: ASYNC110 -- the broker is in another thread
             await asyncio.sleep(ACK_POLL_INTERVAL)
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         return self._wait().__await__()
 
 

@@ -134,7 +134,7 @@ def _properties(request: Request) -> Properties:
         seconds = values["timestamp"]
         try:
             values["timestamp"] = utc_datetime(seconds)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise HttpError(
                 400,
                 f"property 'timestamp' must be a valid time in seconds since 1970, got {seconds}",

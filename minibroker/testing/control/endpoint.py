@@ -260,7 +260,7 @@ class _Handler(BaseHTTPRequestHandler):
             )
         try:
             return self.rfile.read(int(length))
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             self.close_connection = True
             raise HttpError(408, "the request body did not arrive") from None
 
@@ -291,7 +291,7 @@ class _Handler(BaseHTTPRequestHandler):
 def _encode(content: object) -> str:
     try:
         return json.dumps(content, allow_nan=False)
-    except (TypeError, ValueError):  # a client stored a value that JSON lacks
+    except TypeError, ValueError:  # a client stored a value that JSON lacks
         return json.dumps(to_readable_json(content))
 
 

@@ -7,7 +7,6 @@ import re
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
-from typing import TypeVar
 from urllib.parse import quote
 
 from ...clock import ManualClock
@@ -22,7 +21,6 @@ from ...snapshots import Snapshot
 from ..kit_broker import TestBroker, TestVHost
 from .endpoint import HttpError
 
-T = TypeVar("T")
 DEADLINE_HORIZON_MS = 10 * 365 * 86_400_000
 """Deadlines further away than this many milliseconds are treated as no deadline."""
 
@@ -169,7 +167,7 @@ def connection_number(connection: Connection) -> int:
     return 0 if found is None else int(found[0])
 
 
-def _look_up(kind: str, name: str, known: Mapping[str, T], where: str = "") -> T:
+def _look_up[T](kind: str, name: str, known: Mapping[str, T], where: str = "") -> T:
     found = known.get(name)
     if found is not None:
         return found

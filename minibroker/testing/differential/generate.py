@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from ...wire.as_json import Json
 from .program import Operation, Program
@@ -17,7 +16,7 @@ from .values import (
     Chooser,
 )
 
-ChannelId: TypeAlias = tuple[int, int]
+type ChannelId = tuple[int, int]
 """A connection index and a channel number."""
 _NAMES = ("~q1", "~q2", "~q3", "~q4")
 _TTLS = (0, HOUR, HOUR, {"$l": HOUR}, {"$b": 0})

@@ -6,7 +6,6 @@ The observer has its own connection, shared by all programs of a run.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import TypeAlias
 
 from ...errors import ResourceLocked
 from ...wire.amqp import spec
@@ -18,7 +17,7 @@ from .method_json import as_event
 from .program import Operation, Symbols
 from .raw_connection import END, TIMEOUT, Address
 
-Counts: TypeAlias = dict[str, tuple[int, int] | None]
+type Counts = dict[str, tuple[int, int] | None]
 """The ready-message and consumer counts by queue name; `None` if the queue does not exist."""
 _NO_ANSWER = Command(0, spec.ConnectionClose(0, "no answer"))
 MAX_DRAINED = 500

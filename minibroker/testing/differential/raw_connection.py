@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ...common.real_time import monotonic
 from ...common.urls import read_url
@@ -18,7 +18,6 @@ from ...wire.amqp.frames import content_frames, method_frame
 from ...wire.amqp.reading import Command, CommandAssembler, FrameReader
 from ...wire.fields import Table
 
-T = TypeVar("T")
 TIMEOUT = 10.0
 """Seconds allowed for connecting, and for a reply to a request that is not part of a program."""
 END = Command(0, spec.ConnectionClose(0, "the socket has ended"))
@@ -105,7 +104,7 @@ class RawConnection:
         self._expect(spec.ConnectionOpenOk)
         return tune.frame_max
 
-    def _expect(self, kind: type[T]) -> T:
+    def _expect[T](self, kind: type[T]) -> T:
         for incoming in self.receive(monotonic() + TIMEOUT):
             if isinstance(incoming.method, kind):
                 return incoming.method

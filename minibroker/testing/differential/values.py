@@ -8,11 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TypeVar
 
 from ...wire.as_json import Json
-
-_Value = TypeVar("_Value")
 
 HOUR = 3_600_000
 EXCHANGE_TYPES = ("direct", "fanout", "topic", "headers")
@@ -79,7 +76,7 @@ class Chooser(Random):
         """Return a random subset of the flags, each chosen with its probability in percent."""
         return {name: True for name, percent in percents.items() if self.chance(percent)}
 
-    def weighted(self, weights: dict[_Value, float]) -> _Value:
+    def weighted[Value](self, weights: dict[Value, float]) -> Value:
         """Return a random key, with a probability proportional to its weight."""
         return self.choices(list(weights), list(weights.values()))[0]
 

@@ -101,7 +101,7 @@ def parse_settings(lines: Iterable[str]) -> dict[str, Any]:
             if not isinstance(call, ast.Call) or call.args:
                 raise SyntaxError(line)
             settings |= {str(each.arg): ast.literal_eval(each.value) for each in call.keywords}
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             raise ValueError(
                 f"cannot read {line!r}: write each option as in the broker_explore marker, such as "
                 "supervised=True or exclude_faults=['nack']"

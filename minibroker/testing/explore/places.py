@@ -7,11 +7,11 @@ does not repeat is generated, and is matched by the order of declaration.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from ...model.queues import BaseQueue
 
-Kind: TypeAlias = Literal["queue", "exchange"]
+type Kind = Literal["queue", "exchange"]
 SERVER_NAMED = "amq.gen"
 GENERATED = "#"
 """The start of the label of a generated name, such as `#1` for the first."""

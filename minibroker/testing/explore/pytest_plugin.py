@@ -248,7 +248,7 @@ class ExplorationPlugin:
             pytest.skip(POSTPONED)
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
-    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any]:
         """Note the wider fixtures that connect, and limit the time of a rerun's set-up."""
         if self._runner is None:
             yield
@@ -257,7 +257,7 @@ class ExplorationPlugin:
             yield
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
-    def pytest_runtest_call(self) -> Generator[None, Any, None]:
+    def pytest_runtest_call(self) -> Generator[None, Any]:
         """Inject faults only while the test function runs."""
         with nullcontext() if self._runner is None else self._runner.calling():
             outcome = yield
@@ -265,13 +265,13 @@ class ExplorationPlugin:
             self._runner.after_call(outcome.excinfo[1] if outcome.excinfo else None)
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
-    def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
+    def pytest_runtest_teardown(self) -> Generator[None, Any]:
         """Limit the time in which a rerun stops its application."""
         with nullcontext() if self._runner is None else self._runner.phase():
             yield
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
-    def pytest_runtest_makereport(self, call: pytest.CallInfo[Any]) -> Generator[None, Any, None]:
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[Any]) -> Generator[None, Any]:
         """Pass the outcome of each phase to the runner."""
         outcome = yield
         if self._runner is not None and not outcome.excinfo:

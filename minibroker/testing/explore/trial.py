@@ -7,7 +7,6 @@ from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
-from typing import TypeAlias
 
 from ...common.real_time import monotonic
 from ...model.message import Message
@@ -34,7 +33,7 @@ from .publishes import Publishes
 from .returning import Missing, Returning
 from .traffic import Input, Traffic
 
-Killable: TypeAlias = set[tuple[str, str]]
+type Killable = set[tuple[str, str]]
 """The commands that have recovered from a crash, each with a queue that it consumes from."""
 
 

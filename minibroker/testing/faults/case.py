@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Literal, TypeAlias, cast, get_args
+from typing import Literal, cast, get_args
 
 from ...errors import AMQPError, ChannelException
 from ...model.channel import Channel
@@ -21,7 +21,7 @@ from ...model.naming import (
 from ...model.queues import Entry
 from ..watching import RecordingObserver
 
-Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
+type Kind = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
 """The kinds of event that can trigger a fault.
 
 - publish: A message is routed.
@@ -32,7 +32,7 @@ Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "reque
 - requeue: Messages are requeued.
 - connect: A connection is opened.
 """
-KINDS: tuple[Kind, ...] = get_args(Kind)
+KINDS: tuple[Kind, ...] = get_args(Kind.__value__)
 DEFAULT_REPLY_TEXT = "an injected fault"
 """The reply text that clients receive unless the test specifies another."""
 CRASHED = "the consumer was crashed by an injected fault"

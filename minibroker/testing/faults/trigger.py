@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 from ...common.advice import closest_match
 from ...model.connection import Connection
@@ -17,7 +17,7 @@ from ...model.vhost import VHost
 from ..matching import ANYTHING, matches
 from .case import KINDS, Case, Kind
 
-Miss: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
+type Miss = tuple[tuple[str, tuple[str, ...]], ...]
 """The filters that an event failed, each with the event's actual values."""
 MAX_MISSES = 1000
 """Maximum number of distinct misses that a trigger stores."""

@@ -16,14 +16,14 @@ from functools import partial, wraps
 from importlib import import_module
 from itertools import count
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from .client_sockets import after_connect, before_connect
 from .installer import Patch, install, release, uvloop_class
 from .origins import ConsumerCrashed
 
-Address: TypeAlias = tuple[str, int]
+type Address = tuple[str, int]
 LOOPBACK = "127.0.0.1"
 LOOPBACK_V6_MAPPED = f"::ffff:{LOOPBACK}"
 """The loopback address for an IPv6 socket."""

@@ -10,12 +10,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any, TypeAlias
+from typing import Any
 
-Function: TypeAlias = Callable[..., Any]
-Wrap: TypeAlias = Callable[[Function], Function]
+type Function = Callable[..., Any]
+type Wrap = Callable[[Function], Function]
 """Creates the wrapper of a function. It must use `functools.wraps`."""
-Patch: TypeAlias = tuple[Any, str, Wrap]
+type Patch = tuple[Any, str, Wrap]
 """An object, the name of its function, and the wrapper for that function."""
 
 

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
 from types import FrameType
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from ...common import threads
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
@@ -26,7 +26,7 @@ KIT_THREAD = "minibroker-fault"
 """The name of the threads that apply faults."""
 BROKER_THREADS = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
 """The names of the broker's own threads, which only react to other threads."""
-Party: TypeAlias = tuple[str, bool]
+type Party = tuple[str, bool]
 
 
 class ConsumerCrashed(SystemExit):

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TypeAlias
 
 from ...history.worker_copies import worker_copy
 from ...model.message import Message
@@ -43,9 +42,9 @@ class _Row:
     expiration: str | None
 
 
-History: TypeAlias = tuple[_Row, ...]
-Content: TypeAlias = tuple[bytes, str | None, str | None]
-Fingerprint: TypeAlias = tuple[Content, History, str, str]
+type History = tuple[_Row, ...]
+type Content = tuple[bytes, str | None, str | None]
+type Fingerprint = tuple[Content, History, str, str]
 
 
 class DeadLetterTracker:

@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
 from contextlib import ExitStack, nullcontext
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from ...common.failures import FailureLog
@@ -40,7 +40,6 @@ CATCH_UP_ITERATIONS = 5
 """Event-loop iterations after which data that was already in a socket has been processed."""
 MAX_LOGIN_FRAME = 1 << 20
 """The maximum size of a login frame, in bytes."""
-T = TypeVar("T")
 CALL_TIMEOUT = 60.0
 """Seconds to wait for a call into the proxies' event loop, in case the broker hangs."""
 
@@ -70,7 +69,7 @@ class RealServer:
             "minibroker-real", new_event_loop(), nullcontext(), FailureLog().report
         )
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the proxies' event loop and return its result, or time out."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._service.loop).result(CALL_TIMEOUT)
 

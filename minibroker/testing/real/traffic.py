@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Any, TypeVar
+from typing import Any
 
 from ...common.indexed_dict import IndexedDict
 from ...common.real_time import monotonic
@@ -35,8 +35,6 @@ from ..waiting.activity import matches_any
 from ..watching.messages import PublishedMessage, QueuedMessage
 from .dead_letters import DeadLetterTracker
 from .skips import FetchedMessage, skip
-
-T = TypeVar("T")
 
 
 class SentMessage(PublishedMessage):
@@ -221,7 +219,7 @@ def _name_of_channel(event: Event) -> str:
     return f"channel {event.channel} of connection {event.connection}"
 
 
-def _settle(waiting: dict[int, T], number: int, multiple: bool) -> list[T]:
+def _settle[T](waiting: dict[int, T], number: int, multiple: bool) -> list[T]:
     """Remove and return one entry; with `multiple`, all up to `number`, or all if it is 0."""
     up_to = takewhile(lambda each: not number or each <= number, waiting)  # sorted by tag
     numbers = list(up_to) if multiple else [number]

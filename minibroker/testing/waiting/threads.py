@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from types import FrameType
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
@@ -139,7 +139,7 @@ def _all_idle(pause: float) -> bool:
     return patches_threads() or (_all_sleeping if IDLE_IS_EXACT else _no_progress)(pause)
 
 
-StackPosition: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
+type StackPosition = tuple[int, tuple[tuple[int, int], ...]]
 """The ID of a thread or task, and the code position of each frame on its stack."""
 
 WAITING_MODULES = frozenset({

@@ -22,7 +22,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 from weakref import WeakKeyDictionary
 
 from ...common.advice import caller_location, warn_at
@@ -36,8 +36,6 @@ from ..patches.client_sockets import ClientSocket
 from ..patches.origins import Origin
 from .deadline import Deadline
 from .pika_connections import wait_until_sent
-
-T = TypeVar("T")
 
 QUIET_ITERATIONS = 3
 """Required loop iterations without new data. Data larger than a socket buffer arrives in pieces."""
@@ -198,7 +196,7 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
     return {client for client in _own_sockets(unread) if client is not None}
 
 
-def _own_sockets(inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T]:
+def _own_sockets[T](inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T]:
     """Yield the result of `inspect_socket` for each socket of this process."""
     try:
         numbers = [int(each.name) for each in DESCRIPTORS.iterdir()] if CAN_LIST_SOCKETS else []
@@ -211,7 +209,7 @@ def _own_sockets(inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T
                 yield _inspect_duplicate(number, inspect_socket)
 
 
-def _inspect_duplicate(number: int, inspect_socket: Callable[[socket.SocketType], T]) -> T:
+def _inspect_duplicate[T](number: int, inspect_socket: Callable[[socket.SocketType], T]) -> T:
     """Call `inspect_socket` with a duplicate of a descriptor, without changing its blocking mode.
 
     After `socket.setdefaulttimeout`, creating a socket object for a descriptor makes it

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from ... import errors
@@ -157,10 +157,7 @@ class ErrorLog:
         return entry
 
 
-Kind = TypeVar("Kind", bound=type)
-
-
-def records_errors(kind: Kind) -> Kind:
+def records_errors[Kind: type](kind: Kind) -> Kind:
     """Decorate a channel class so that its methods report their errors to `self.recorder`."""
     for name in ASYNC_METHODS + SYNC_METHODS:
         setattr(kind, name, _recording(getattr(kind, name), awaited=name in SYNC_METHODS))

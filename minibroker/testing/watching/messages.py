@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from ...common.content_types import parse_content_type
 from ...history import DeathRecord, PublishRecord
@@ -20,7 +19,7 @@ from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..formatting import requeued_text, truncated_repr
 
-EntryKey: TypeAlias = tuple[str, str, int]
+type EntryKey = tuple[str, str, int]
 """Identifies an entry by virtual host, queue name and sequence number."""
 UNSAFE_CONTENT_TYPES = {"application/x-python-serialize"}
 """Content types that are never decoded, because decoding would run code chosen by the sender."""
@@ -181,7 +180,7 @@ def decompressed(body: bytes, properties: Properties, guess: bool = False) -> by
 
     try:
         return compression.decompress(body, label)
-    except (SerializationError, ValueError, LookupError):
+    except SerializationError, ValueError, LookupError:
         return body
 
 
@@ -205,7 +204,7 @@ def decoded(body: bytes, properties: Properties) -> object:
         if parsed.is_json and registry._match(content_type) not in registry.type_to_name:
             content_type = "application/json"
         return serialization.loads(plain, content_type, encoding or "binary", accept=[content_type])
-    except (SerializationError, ValueError, LookupError):
+    except SerializationError, ValueError, LookupError:
         return plain
 
 

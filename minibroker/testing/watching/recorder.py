@@ -8,7 +8,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import filterfalse
-from typing import TypeVar, cast
+from typing import cast
 
 from ...broker.broker import Broker
 from ...common.condition import Condition
@@ -22,7 +22,6 @@ from ...model.queues.listing import ready_entries
 from .client_errors import ErrorLog
 from .messages import DeadMessage, EntryKey, MessageView, PublishedMessage, entry_key, original_of
 
-View = TypeVar("View", bound=MessageView)
 LIMIT = 100_000
 MAX_BYTES = 512 << 20
 
@@ -121,7 +120,7 @@ class Recorder(MessageHistory):
         deaths = [death for trail in self._trails_of(vhost) for death in trail.deaths]
         return cast("list[DeadMessage]", sorted(deaths, key=lambda death: death.number))
 
-    def visible(self, views: list[View]) -> list[View]:
+    def visible[View: MessageView](self, views: list[View]) -> list[View]:
         """Return the views without those that `is_hidden` selects."""
         return views if self.is_hidden is None else list(filterfalse(self.is_hidden, views))
 

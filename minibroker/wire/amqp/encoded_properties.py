@@ -163,7 +163,7 @@ def scan_properties(data: bytes) -> Properties | None:  # noqa: C901, PLR0912 --
         while remaining:
             at += 1 + data[at]
             remaining &= remaining - 1
-    except (LookupError, ValueError, struct.error):
+    except LookupError, ValueError, struct.error:
         return None
     if at != size or delivery_mode not in USUAL_MODES or not (text + data[start:]).isascii():
         return None

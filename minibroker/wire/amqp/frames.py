@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import struct
-from typing import TypeAlias
 
 from .constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from .spec import MethodRecord, encode_method
 
-Piece: TypeAlias = bytes | memoryview
+type Piece = bytes | memoryview
 """A chunk of output. Memory views allow splitting a body into frames without copying it."""
 
 BASIC = 60

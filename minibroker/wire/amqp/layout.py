@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...errors import FrameInvalid
 from ..fields import Table, short
@@ -23,7 +23,7 @@ from .table import (
 
 MAX_SHOWN_OCTETS = 60
 """Maximum number of octets quoted in an error. RabbitMQ truncates reply texts at 255 bytes."""
-_Writer: TypeAlias = Callable[[Any], bytes]
+type _Writer = Callable[[Any], bytes]
 
 
 def _number(layout: str) -> tuple[Reader, _Writer]:
@@ -146,7 +146,7 @@ class Layout:
                     value, at = _DOMAINS[domain][0](data, at)
                 if not reserved:
                     values.append(value)
-        except (IndexError, struct.error):
+        except IndexError, struct.error:
             raise _undecodable(data, start) from None
         except UnicodeDecodeError:
             raise FrameInvalid("Malformed UTF-8 in shortstr") from None

@@ -187,7 +187,7 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
         for index, read in _plan(flags & _KNOWN):
             start = at
             values[index], at = read(data, at)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         problem = "runs past the end"
     except UnicodeDecodeError:
         problem = "is not UTF-8"

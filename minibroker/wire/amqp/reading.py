@@ -9,7 +9,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from ...errors import FrameInvalid, UnexpectedFrame
 from ..properties import Properties
@@ -32,13 +31,13 @@ MAX_SHOWN_OCTETS = 16
 _read_frame = struct.Struct(">BHI").unpack_from
 _read_body_size = struct.Struct(">Q").unpack_from
 
-FrameHandler: TypeAlias = Callable[[int, int, bytes], str | None]
+type FrameHandler = Callable[[int, int, bytes], str | None]
 """Receives a frame's type, channel and payload, and returns `None`, `STOP` or `LATER`."""
-BodyHandler: TypeAlias = Callable[[int, int, bytes, Sequence[Piece]], str | None]
+type BodyHandler = Callable[[int, int, bytes, Sequence[Piece]], str | None]
 """A `FrameHandler` for body frames. Its payload is empty, and is followed by the pieces of the real
 one. They are views of whole reads, so the handler must not keep them.
 """
-FastPath: TypeAlias = Callable[[int, bytes, int], int]
+type FastPath = Callable[[int, bytes, int], int]
 """Handles frequent methods without slicing out their frames. Receives the channel, the data and the
 offset of a possibly incomplete method frame; returns the offset after the bytes it handled. With a
 `BodyHandler`, it is also offered the body frames.

@@ -10,7 +10,7 @@ import re
 import struct
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from ...errors import CommandInvalid
 from ..fields import Table
@@ -23,7 +23,6 @@ class MethodRecord(Protocol):
     def __iter__(self) -> Iterator[object]: ...
 
 
-_Record = TypeVar("_Record", bound=type)
 BY_ID: dict[tuple[int, int], type[MethodRecord]] = {}
 """Record types by class ID and method ID."""
 LAYOUTS: dict[type[MethodRecord], tuple[int, int, Layout]] = {}
@@ -33,8 +32,10 @@ _pack_ids = struct.Struct(">HH").pack
 _read_ids = struct.Struct(">HH").unpack_from
 
 
-def _method(class_id: int, method_id: int, description: str) -> Callable[[_Record], _Record]:
-    def register(record: _Record) -> _Record:
+def _method[Record: type](
+    class_id: int, method_id: int, description: str
+) -> Callable[[Record], Record]:
+    def register(record: Record) -> Record:
         BY_ID[class_id, method_id] = record
         LAYOUTS[record] = (class_id, method_id, Layout(description))
         return record

@@ -27,7 +27,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from ...common.unix_time import EPOCH, utc_datetime
 from ...errors import SyntaxInvalid
@@ -60,7 +60,7 @@ ENCODING_ERRORS = (
     struct.error,
 )
 
-Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
+type Reader = Callable[[bytes, int], tuple[Any, int]]
 """Decodes the value at an offset, and returns it with the offset after it."""
 
 OCTETS = tuple(bytes((octet,)) for octet in range(256))
@@ -345,7 +345,7 @@ def _decode_fields(data: bytes, at: int, end: int, depth: int) -> dict[str, Fiel
             at += 1 + data[at]
             name = data[start + 1 : at].decode()
             fields[name], at = _decode_value(data, at, end, depth)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         at = end + 1
     except UnicodeDecodeError:
         if at <= end:
@@ -365,7 +365,7 @@ def _decode_array(data: bytes, at: int, end: int, depth: int) -> list[FieldValue
             start = at
             value, at = _decode_value(data, at, end, depth)
             elements.append(value)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         at = end + 1
     if at != end:
         raise SyntaxInvalid(f"array element at byte {start} runs past its array")

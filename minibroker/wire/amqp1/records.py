@@ -9,24 +9,24 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, fields
-from typing import Any, ClassVar, TypeAlias, TypeVar, cast, dataclass_transform
+from typing import Any, ClassVar, cast, dataclass_transform
 
 from ...errors import SyntaxInvalid
 from ..typed_values import UnsignedByte, UnsignedInt, UnsignedShort
 from .values import Budget, Described, Symbol, Timestamp, UnsignedLong, decode, encode
 
-Ubyte: TypeAlias = int | None
-Ushort: TypeAlias = int | None
-Uint: TypeAlias = int | None
-Ulong: TypeAlias = int | None
-Time: TypeAlias = int | None
-Name: TypeAlias = str | None
+type Ubyte = int | None
+type Ushort = int | None
+type Uint = int | None
+type Ulong = int | None
+type Time = int | None
+type Name = str | None
 """A field of type `symbol`."""
-Text: TypeAlias = str | None
-Binary: TypeAlias = bytes | None
-Flag: TypeAlias = bool | None
-Map: TypeAlias = dict[Any, Any] | None
-Names: TypeAlias = list[str] | str | None
+type Text = str | None
+type Binary = bytes | None
+type Flag = bool | None
+type Map = dict[Any, Any] | None
+type Names = list[str] | str | None
 """A field that holds one symbol or an array of symbols."""
 
 _KINDS: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any]]] = {
@@ -79,14 +79,15 @@ class Record:
 
 RECORDS: dict[object, type[Record]] = {}
 """Record types by descriptor, in both numeric and symbolic form."""
-RecordType = TypeVar("RecordType", bound=Record)
 MAX_VALIDATED = 1000
 _validated: set[tuple[type, ...]] = set()
 """Combinations of record type and field types that have already passed validation."""
 
 
 @dataclass_transform()
-def _record(code: int, symbol: str) -> Callable[[type[RecordType]], type[RecordType]]:
+def _record[RecordType: Record](
+    code: int, symbol: str
+) -> Callable[[type[RecordType]], type[RecordType]]:
     def enter(plain: type[RecordType]) -> type[RecordType]:
         made = dataclass(slots=True, eq=True)(plain)
         made.code = code
@@ -450,7 +451,7 @@ def decode_transfer_fast(data: bytes) -> tuple[Transfer, int] | None:
             return None
         settled = _FLAGS[rest[1]] if len(rest) > 1 else None
         more = _FLAGS[rest[2]] if len(rest) > 2 else None
-    except (IndexError, KeyError):
+    except IndexError, KeyError:
         return None
     return Transfer(handle, delivery, data[at + 2 : tag], 0, settled, more), end
 

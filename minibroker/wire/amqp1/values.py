@@ -9,14 +9,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from ...errors import SyntaxInvalid
 from ..fields import MAX_DEPTH
 from ..typed_values import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, UnsignedShort
 
-T = TypeVar("T")
 MAX_ITEMS = 1 << 16
 """Maximum number of values that are decoded from one frame or message."""
 SPARE_ITEMS = 100
@@ -80,7 +79,7 @@ class Described(NamedTuple):
     value: Any
 
 
-Value: TypeAlias = Any
+type Value = Any
 """`None`, bool, int, float, str, bytes, UUID, list, Mapping, or one of this module's classes."""
 
 _NUMBERS: dict[type, tuple[int, str]] = {
@@ -107,7 +106,7 @@ def encode(value: Value) -> bytes:
     return make(value)
 
 
-def _of_base_class(table: dict[type, T], value: Value) -> T:
+def _of_base_class[T](table: dict[type, T], value: Value) -> T:
     for kind, found in table.items():
         if isinstance(value, kind):
             return found
@@ -267,7 +266,7 @@ def decode(
             value, at = decode(data, at, budget, depth + 1)
             return Described(descriptor, value), at
         return _DECODERS[code](data, at + 1, budget, depth)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise SyntaxInvalid(f"the value at byte {at} runs past the end") from None
     except KeyError as error:
         raise SyntaxInvalid(f"0x{error.args[0]:02x} is not an AMQP 1.0 type code") from None
@@ -316,7 +315,7 @@ WIDTHS = {4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16, 0xA: 1, 0xB: 4, 0xC: 1, 0xD: 4, 0
 VARIABLE, COMPOUND = 0xA0, 0xC0
 """The lowest constructors of values that have a size field, and of lists, maps and arrays."""
 EMPTY_LIST = 0x45
-_Reader: TypeAlias = Callable[[bytes, int, Budget, int], tuple[Any, int]]
+type _Reader = Callable[[bytes, int, Budget, int], tuple[Any, int]]
 
 
 def _read_descriptor(data: bytes, at: int, budget: Budget) -> tuple[Any, int]:

@@ -45,7 +45,7 @@ def test_process_acks_or_rejects_its_message(run: Run) -> None:
                     assert same is message
                     if raised is not None:
                         raise raised
-            except (KeyError, asyncio.CancelledError):
+            except KeyError, asyncio.CancelledError:
                 pass
             again = await queue.get()
             if again is not None and how.get("reject_on_redelivered"):

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker_client.remote.driver import CountingTopologyStore
 
 __all__ = ["TopologyContract"]
 
-OpenDriver: TypeAlias = "Callable[..., Any]"
+type OpenDriver = "Callable[..., Any]"
 """The type of each backend's fixture that opens drivers in one namespace."""
 
 

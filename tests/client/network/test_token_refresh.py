@@ -14,9 +14,9 @@ from minibroker_client import Connection, Queue, aio
 from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.network import password_calls
 from minibroker_client.network.background import background
-from minibroker_client.network.socket_connection import SocketConnection
 from minibroker_client.network.protocol import token_refresh
 from minibroker_client.network.protocol.connection import ProtocolConnection
+from minibroker_client.network.socket_connection import SocketConnection
 
 from ...support.waiting import TIMEOUT
 from ..recovery.conftest import proxy, real_broker, scheme

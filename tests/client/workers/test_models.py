@@ -38,7 +38,7 @@ class Upload:
 
 @dataclass
 class Tree:
-    children: list["Tree"]
+    children: list[Tree]
 
 
 @dataclass

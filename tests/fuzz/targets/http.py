@@ -32,7 +32,7 @@ def parse_or_text(data):
     """Parse a field's value. Invalid JSON becomes a string, so that the request stays valid."""
     try:
         return json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data.decode(errors="replace")
 
 

@@ -213,7 +213,7 @@ def test_get_never_delivers_an_unencodable_message(
     broker.connect().channel().publish("", "q", b"no", properties)
     try:
         received = client.send(1, spec.BasicGet("q"))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return  # the socket layer closes the connection with 541
     assert isinstance(
         received[0].method, spec.BasicGetEmpty | spec.ConnectionClose | spec.ChannelClose

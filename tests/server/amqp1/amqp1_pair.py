@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from minibroker.server import ServerSettings
 from minibroker.server.amqp1 import AMQP1Connection
@@ -30,8 +30,6 @@ from ..pair import FakeSocketOwner
 
 if TYPE_CHECKING:
     from minibroker import Broker
-
-Found = TypeVar("Found", bound=Record)
 
 
 class ReceivedFrame(NamedTuple):
@@ -75,7 +73,7 @@ class Client:
         """Send records."""
         self.send(b"".join(frame(channel, each.encoded()) for each in records))
 
-    def expect(self, kind: type[Found]) -> Found:
+    def expect[Found: Record](self, kind: type[Found]) -> Found:
         """Return the next received record of this type, discarding earlier records."""
         while self.received:
             record = self.received.pop(0).record

@@ -77,7 +77,7 @@ def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
         return
     try:
         method = decode_method(data)
-    except (FrameInvalid, SyntaxInvalid, CommandInvalid):
+    except FrameInvalid, SyntaxInvalid, CommandInvalid:
         return
     assert list(decode_method(encode_method(method))) == list(method)
 

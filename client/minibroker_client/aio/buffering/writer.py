@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Thread
-from typing import TypeAlias
 
 from minibroker.common.green import new_queue
 
@@ -26,9 +25,9 @@ from .loop_host import LoopHost, LoopPublisher
 
 LOOP_CHECK_INTERVAL = 0.25
 """Seconds between the thread's checks that the event loop has not been closed."""
-Outcome: TypeAlias = asyncio.Future[Exception | None]
+type Outcome = asyncio.Future[Exception | None]
 """Completes a call, with the error that the call raises."""
-Done: TypeAlias = Callable[[Exception | None], None]
+type Done = Callable[[Exception | None], None]
 """Called in the event loop after disk I/O, with the error if it has failed."""
 
 

@@ -12,21 +12,20 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...backends.core.batched_gets import BatchedGets
 
 if TYPE_CHECKING:
     from ...backends.core.connection import BackendConnection
 
-T = TypeVar("T")
 CALL = "call"
 """The kind of a call that is never batched."""
 SEND = "send"
 """The kind of a publish, ack, nack or reject. Consecutive ones are sent as one batch."""
 GET = "get"
 """The kind of a `basic.get`. Consecutive ones share one request."""
-Outcome: TypeAlias = "tuple[asyncio.Future[Any] | None, object, Exception | None]"
+type Outcome = "tuple[asyncio.Future[Any] | None, object, Exception | None]"
 """A finished call's future, result and error."""
 
 
@@ -67,7 +66,9 @@ class CallQueue:
         self._running = threading.Lock()
         """Keeps the calls in order when the event loop takes over from the thread at exit."""
 
-    def request(self, kind: str, function: Callable[[], T], queue: str = "") -> asyncio.Future[T]:
+    def request[T](
+        self, kind: str, function: Callable[[], T], queue: str = ""
+    ) -> asyncio.Future[T]:
         """Queue a call and return its future. Cancelling the future skips a call not yet begun."""
         future: asyncio.Future[T] = self._loop.create_future()
         self._add(Call(kind, queue, function, future))

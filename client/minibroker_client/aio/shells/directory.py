@@ -50,7 +50,7 @@ async def open_directory(
     for _ in range(CONNECT_ATTEMPTS - 1):
         try:
             return await _DirectoryShell.connect(*arguments)
-        except (exceptions.ConnectionLost, exceptions.ConnectionForced):
+        except exceptions.ConnectionLost, exceptions.ConnectionForced:
             continue
     return await _DirectoryShell.connect(*arguments)
 
@@ -61,7 +61,7 @@ class _Stored:
 
     channel: DirectoryChannel
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         try:
             yield from self.channel.round_trip().__await__()
         except exceptions.ConnectionException as error:

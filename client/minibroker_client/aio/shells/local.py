@@ -48,7 +48,7 @@ class _Written:
     settles: bool
     timeout: float | None = None
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if self.channel.write_failed:
             for delay in self.channel.storage_retries(self.settles, self.timeout):
                 yield from asyncio.sleep(delay).__await__()

@@ -359,7 +359,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
                 return await confirm
             try:
                 await channel.probe()
-            except (TimeoutError, exceptions.RecoverableConnectionError):
+            except TimeoutError, exceptions.RecoverableConnectionError:
                 if not confirm.pending.done:
                     raise stall_error(seconds, number, self.blocked) from None
 
@@ -377,7 +377,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
                 async with asyncio.timeout(CLOSE_TIMEOUT):
                     await self.perform(self.protocol.close())
                 answered = True
-        except (OSError, exceptions.AMQPError):
+        except OSError, exceptions.AMQPError:
             pass  # the connection has ended anyway
         finally:
             if not answered:

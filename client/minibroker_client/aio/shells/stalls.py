@@ -7,7 +7,7 @@ import logging
 import sys
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ...network.protocol.shell import PROGRESS_CHECKS, stall_error
 
@@ -18,12 +18,11 @@ if sys.platform == "linux":
     import fcntl
     import termios
 
-T = TypeVar("T")
 _UNKNOWN = object()
 logger = logging.getLogger(__name__)
 
 
-async def unless_stalled(
+async def unless_stalled[T](
     operation: Awaitable[T], shell: SocketShell, seconds: float, number: int | None
 ) -> T:
     """Await an operation, unless buffered output makes no progress for `seconds`.

@@ -14,7 +14,7 @@ from concurrent import futures
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.threads import submit
 from minibroker.wire.amqp import spec
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from ...backends.postgresql.transactions import Target
     from ...backends.transport import RemoteTransport
 
-T = TypeVar("T")
 FETCH_TIMEOUT = 1.0
 """Seconds that a request for messages may wait. A longer wait can delay `close`, and a shorter one
 means more requests, which some backends charge for.
@@ -316,7 +315,7 @@ class ThreadedShell(AsyncShell[ThreadedChannel]):
 
     # -- Calls
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Run a function on the thread, after all earlier calls, and return its result."""
         self._ensure_open()
         result = await self._queue.request(CALL, function)

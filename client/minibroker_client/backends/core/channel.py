@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.errors import NotFound
 from minibroker.model.channel import Channel
@@ -27,7 +27,6 @@ from .queue import BackendQueue
 from .stored_queue import BackendEntry
 from .unsupported import arguments_with, check_consumer, check_levels, check_queue, check_temporary
 
-T = TypeVar("T")
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
@@ -85,7 +84,7 @@ class BackendChannel(PublishingChannel):
             self.call_model("queue.unbind", self.backend.kombu.unbind, *binding)
         return answer
 
-    def _with_queue(self, method: str, queue: str, operation: Callable[[], T]) -> T:
+    def _with_queue[T](self, method: str, queue: str, operation: Callable[[], T]) -> T:
         return self.call_model(method, self.backend.kombu.with_queue, queue, operation)
 
     def _find_queue(self, method: spec.QueueDeclare) -> Any:

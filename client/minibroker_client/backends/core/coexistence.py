@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from enum import Enum, auto
-from typing import TypeVar
 
 from minibroker.model.message import Message
 
 from .queue import BackendQueue
-
-T = TypeVar("T")
 
 
 class Removal(Enum):
@@ -62,7 +59,7 @@ class Coexistence:
         """Return whether a foreign queue exists. Requires the lock."""
         return False
 
-    def with_queue(self, name: object, operation: Callable[[], T]) -> T:
+    def with_queue[T](self, name: object, operation: Callable[[], T]) -> T:
         """Run an operation on a queue, which may be a foreign one. Acquires the lock."""
         return operation()
 

@@ -288,7 +288,7 @@ class BackendConnection(WaitableConnection):
                 if self.leases.was_interrupted and isinstance(self.driver, SupportsAbandon):
                     self.driver.abandon()
                 self.lifetime.close()
-        except (ConnectionForced, DriverError):
+        except ConnectionForced, DriverError:
             pass  # connection lost: held messages are redelivered when their leases expire
         finally:
             self.lifetime.registration.abandon()  # no effect after a clean close

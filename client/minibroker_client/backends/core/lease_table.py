@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.model.queues import Entry
 from minibroker.model.queues.listeners import QueueListener
@@ -19,8 +19,6 @@ from .calls import DriverCalls, Phase
 from .priority_levels import lease_by_levels
 from .renewer import LeaseRenewer
 from .stored_queue import BackendEntry, StoredQueue
-
-Queue = TypeVar("Queue", bound=StoredQueue)
 
 
 class LeaseTable(QueueListener):
@@ -44,7 +42,7 @@ class LeaseTable(QueueListener):
         self.was_interrupted = False
         """Whether an exception interrupted `lease`, which may have left untracked leases behind."""
 
-    def lease(
+    def lease[Queue: StoredQueue](
         self,
         wanted: Mapping[Queue, int],
         wait: float,

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.errors import MiniBrokerError
@@ -30,7 +29,7 @@ from .write_batch import Nacked, PendingPublish
 
 NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published"
 NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
-PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
+type PublishArguments = tuple[str, str, bytes, Properties, bool]
 """The exchange, routing key, body, properties and `mandatory` flag of a publish."""
 
 

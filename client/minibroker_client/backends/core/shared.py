@@ -8,16 +8,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import import_module
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.common.extras import install_command
 
 from ...network.dialling import tls_files
 from ...remote.driver import Driver, Leased
 from ...transport.base import Address
-
-T = TypeVar("T")
-K = TypeVar("K")
 
 
 def import_optional(module: str, extra: str) -> Any:
@@ -55,7 +52,7 @@ def tls_options(address: Address) -> dict[str, Any]:
     return {**given, **tls_files(given)}
 
 
-def group_by(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+def group_by[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """Group items by `key`, preserving their order."""
     groups: dict[K, list[T]] = defaultdict(list)
     for each in items:
@@ -68,7 +65,7 @@ def group_by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
     return group_by(leases, attrgetter("queue"))
 
 
-def in_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
+def in_batches[T](items: Sequence[T], size: int) -> list[Sequence[T]]:
     """Split items into consecutive batches of at most `size`."""
     return [items[start : start + size] for start in range(0, len(items), size)]
 

@@ -11,7 +11,7 @@ import json
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from minibroker.common.extras import incompatible_library
 
@@ -22,11 +22,10 @@ from ..core.shared import import_optional
 from .credentials import authorization_hint
 from .error_texts import denied_subject, is_login_rejected
 
-Request: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
+type Request = "tuple[str, bytes, dict[str, str] | None]"
 """A request: subject, body and headers."""
 
 
-T = TypeVar("T")
 PORT = 4222
 REQUEST_TIMEOUT = 10.0
 """Seconds without any reply after which the connection counts as lost."""
@@ -270,7 +269,7 @@ class NatsConnection:
                 raise
             return None
 
-    async def guarded(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def guarded[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Await a library coroutine, and raise `DriverError` on a timeout or a lost connection."""
         self.ensure_open()
         task = asyncio.ensure_future(coroutine)

@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from minibroker.core.contents.targets import to_work_queue
 from minibroker.errors import PreconditionFailed
@@ -31,7 +31,6 @@ from .statements import MAX_ID, encode_rows, parse_fields
 if TYPE_CHECKING:
     from .postgresql_driver import PostgresDriver
 
-T = TypeVar("T")
 PARAMETER = re.compile(r"\$([a-z_]+)")
 
 
@@ -82,7 +81,7 @@ class Request:
     def _query(self, statement: str, **values: Parameter) -> list[Row]:
         return self._call(self._driver.run, statement, values)
 
-    def _call(self, run: Callable[..., T], statement: str, values: dict[str, Parameter]) -> T:
+    def _call[T](self, run: Callable[..., T], statement: str, values: dict[str, Parameter]) -> T:
         """Number the parameters that a statement uses, and pass them to a method of the driver."""
         names, values = list(dict.fromkeys(PARAMETER.findall(statement))), self._values | values
         numbered = PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", statement)

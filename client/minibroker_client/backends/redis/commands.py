@@ -53,7 +53,7 @@ def parse_plain_replies(data: bytes, count: int) -> list[Any] | None:
     lines = iter(data[:-2].split(b"\r\n"))
     try:
         replies = _parse_values(lines, count)
-    except (StopIteration, ValueError):
+    except StopIteration, ValueError:
         return None
     return replies if next(lines, None) is None else None
 

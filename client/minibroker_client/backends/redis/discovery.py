@@ -6,9 +6,8 @@ They are stored per process, so that clones and pooled connections can use them 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Node = tuple[str, int]
 """A host and a port."""
 _peers: dict[tuple[Node, str | None], list[Node]] = {}
@@ -29,7 +28,7 @@ class KnownNodes:
         """Replace the peers."""
         _peers[self._key] = [each for each in dict.fromkeys(nodes) if each != self.seed]
 
-    def query(self, redis: Any, function: Callable[[Node], T]) -> T:
+    def query[T](self, redis: Any, function: Callable[[Node], T]) -> T:
         """Call `function` with each server until it succeeds, or else raise the first error."""
         errors = []
         for node in self.all():

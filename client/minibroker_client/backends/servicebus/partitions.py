@@ -15,13 +15,12 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Collection, Iterable
 from itertools import groupby
-from typing import Any, TypeVar
+from typing import Any
 
 from .namespace import Namespace
 from .readiness import PARTITION_SHIFT
 from .receiver import PEEK_BATCH_SIZE, Receiver
 
-T = TypeVar("T")
 PARTITION_KEY = "minibroker"
 PEEKS_PER_PARTITION = 8
 """The number of fruitless peeks, for each partition that can respond, that ends a search."""
@@ -75,7 +74,7 @@ def _is_unread(number: int, cursors: dict[int, int]) -> bool:
     return number >= cursors.get(partition_of(number), 0)
 
 
-def in_order(
+def in_order[T](
     records: Iterable[T], number: Callable[[T], int], time: Callable[[T], float]
 ) -> Iterable[T]:
     """Order records by sequence number within a partition, and by time between partitions."""

@@ -67,7 +67,7 @@ class ChangeLog:
         except Forbidden:
             self._forbidden_until = time.monotonic() + RETRY_INTERVAL
             return None
-        except (QueueGone, Rejected):
+        except QueueGone, Rejected:
             return None
         return _merge(messages) if 0 < len(messages) < MAX_BATCH_SIZE else None
 

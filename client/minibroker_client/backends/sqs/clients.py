@@ -91,7 +91,7 @@ class Clients:
                 client.get_queue_url(QueueName=self._topology_queue)
         except (errors.ReadTimeoutError, errors.ConnectTimeoutError) as error:
             raise DriverError(f"SQS: {error}") from error
-        except (errors.BotoCoreError, errors.ClientError):
+        except errors.BotoCoreError, errors.ClientError:
             pass  # loading the topology retries the request, and reports a lasting error
 
     def close(self) -> None:

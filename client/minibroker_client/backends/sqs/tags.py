@@ -23,7 +23,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...remote.driver import DriverError
 from ..core.shared import wall_clock
@@ -44,7 +44,7 @@ MAX_TAG_LAG_MS = 60_000
 TOPOLOGY_QUEUES = "minibroker-facts"
 TOPOLOGY_LOST = f"SQS: the queue that stores the declarations ({TOPOLOGY_QUEUES}) was deleted"
 
-Tags: TypeAlias = defaultdict[int, dict[str, str]]
+type Tags = defaultdict[int, dict[str, str]]
 """The tags of each topology queue, by its number."""
 
 

@@ -528,6 +528,6 @@ def _unacknowledged_bytes(sock: socket.socket) -> int | None:
     try:
         asked = TIOCOUTQ  # pyright: ignore[reportPossiblyUnboundVariable]  # imported with ioctl
         answer = ioctl(sock.fileno(), asked, struct.pack("i", 0))
-    except (OSError, ValueError):  # includes a socket that another thread has closed
+    except OSError, ValueError:  # includes a socket that another thread has closed
         return None
     return int(struct.unpack("i", answer)[0])

@@ -162,7 +162,7 @@ def _property(name: str, text: str) -> Any:
         return number if number < 256 else None
     try:
         return utc_datetime(number)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None
 
 

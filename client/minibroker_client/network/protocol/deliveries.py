@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias, TypeVar, cast
+from typing import NamedTuple, cast
 
 from minibroker.common.delivery_index import DeliveryIndex
 from minibroker.errors import AMQPError as WireError
@@ -17,13 +17,11 @@ from minibroker.wire.properties import Properties
 
 from ...exceptions import SyntaxInvalid
 
-K = TypeVar("K")
-V = TypeVar("V")
 CACHE_SIZE = 1000
 """Maximum number of entries in a cache of delivery routes or encoded methods."""
 
 
-def cache_put(cache: dict[K, V], key: K, value: V) -> None:
+def cache_put[K, V](cache: dict[K, V], key: K, value: V) -> None:
     """Add an entry to a bounded cache, clearing the cache first if it is full."""
     if len(cache) >= CACHE_SIZE:
         cache.clear()
@@ -112,7 +110,7 @@ class BridgeDelivery(SocketDelivery):
     info: SourceInfo
 
 
-Item: TypeAlias = "SocketDelivery | Callable[[], None]"
+type Item = "SocketDelivery | Callable[[], None]"
 
 
 def _consumer_of(item: Item) -> Subscription | None:

@@ -51,7 +51,7 @@ def token_expiry(password: object) -> float | None:
         _, payload, _ = password.encode().split(b".")
         expiry = json.loads(urlsafe_b64decode(payload + b"==")).get("exp", inf)
         return None if type(expiry) not in {int, float} or isnan(expiry) else float(expiry)
-    except (AttributeError, OverflowError, RecursionError, ValueError):
+    except AttributeError, OverflowError, RecursionError, ValueError:
         return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...exceptions import DoNotRetry, TimeLimitExceeded
 from ..failures import Failure
@@ -20,7 +20,7 @@ class Success:
     value: Any
 
 
-Result: TypeAlias = Success | Failure
+type Result = Success | Failure
 
 
 async def awaited(value: Any) -> Any:

@@ -5,22 +5,20 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from minibroker.jobs.requests import JobState
 
 from ...queue import Queue
-from .job_control import J, JobControl, JobPages, States
+from .job_control import JobControl, JobPages, States
 from .job_info import DelayedJob, JobInfo
-
-T = TypeVar("T")
 
 
 class BlockingJobControl:
     """The part of `JobClient` that sends job requests."""
 
     @abstractmethod
-    def _run(self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
+    def _run[T](self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
         """Run an operation of the asyncio client, and wait for its result."""
 
     def jobs(
@@ -178,7 +176,7 @@ class BlockingJobControl:
         """
         return self._run(lambda client: client.purge(queue, state, timeout=timeout))
 
-    def _iterate(self, pages: JobPages[J]) -> Iterator[J]:
+    def _iterate[J: JobInfo](self, pages: JobPages[J]) -> Iterator[J]:
         async def next_page(client: JobControl) -> list[J]:
             return await pages.fetch(client._job_requests())
 

@@ -152,7 +152,7 @@ class Calls:
         self._stores_requests = {}
         try:
             return await self._declare_reply_queue(session)
-        except (MessageNacked, NotFound):
+        except MessageNacked, NotFound:
             # RabbitMQ reserves the name of a durable queue while the queue's node is down.
             self._reply_queue = _new_reply_queue_name()
             return await self._declare_reply_queue(session)

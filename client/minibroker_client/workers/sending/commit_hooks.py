@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from ...exceptions import NotSupported
 
-Send: TypeAlias = Callable[[], Awaitable[None] | None]
+type Send = Callable[[], Awaitable[None] | None]
 _pending: WeakKeyDictionary[Any, list[Send]] = WeakKeyDictionary()
 """By SQLAlchemy's transaction or savepoint. The sends of one that is rolled back die with it."""
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.common.green import new_queue
 from minibroker.common.real_time import monotonic
@@ -42,15 +42,14 @@ if TYPE_CHECKING:
     from ...local.model_connection import MemoryConnection
     from ...network.socket_connection import SocketConnection
 
-ConnectionT = TypeVar("ConnectionT", bound=Connection)
-Publish: TypeAlias = Callable[[str, JobMessage, float], bool]
-Reply: TypeAlias = "SimpleQueue[bool | Exception]"
+type Publish = Callable[[str, JobMessage, float], bool]
+type Reply = "SimpleQueue[bool | Exception]"
 LEFT_TO_THE_LOOP: tuple[type[Exception], ...] = PublisherBlocked, *TEMPORARY_ERRORS
 """The errors after which the event loop must wait or reconnect."""
 UNRESPONSIVE = "the broker is unresponsive or blocks publishers"
 
 
-class DirectSender(ABC, Generic[ConnectionT]):
+class DirectSender[ConnectionT: Connection](ABC):
     """A blocking connection that sends one job at a time. Thread-safe."""
 
     def __init__(self, connection: ConnectionT) -> None:

@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import TypeVar
 
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ..sessions import Session, Sessions
 from .calls import closed_error
-
-T = TypeVar("T")
 
 
 class Requests:
@@ -28,7 +25,7 @@ class Requests:
         self.closed = asyncio.Event()
         self._task = asyncio.create_task(self._clean_up_when_closed())
 
-    async def perform(
+    async def perform[T](
         self,
         attempt: Callable[[Session], Awaitable[T]],
         seconds: float | None,

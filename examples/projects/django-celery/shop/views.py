@@ -17,6 +17,6 @@ def place_orders(request: HttpRequest) -> HttpResponse:
                 order = Order.objects.create(article=article, count=count)
                 # Send the task after the commit, or the worker might not find the order.
                 write_invoice.delay_on_commit(order.pk)
-    except (IntegrityError, ValueError):
+    except IntegrityError, ValueError:
         return HttpResponse("nothing was ordered", status=400)
     return HttpResponse("thank you", status=201)
