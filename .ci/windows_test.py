@@ -28,7 +28,6 @@ HOME = ROOT / ".venv" / "windows"
 PYTHON = HOME / "python"
 PACKAGES = PYTHON / "Lib" / "site-packages"
 PYTHON_VERSION = "3.14"
-"""conda-forge has no Windows build of the version that MiniBroker requires yet."""
 WINE_CONSTRAINTS = ("cryptography<42",)
 """Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
 PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
@@ -92,11 +91,9 @@ def install_python() -> None:
     # micromamba puts pip where a Linux Python expects it. Windows cannot tell `lib` from `Lib`.
     shutil.rmtree(PYTHON / "lib", ignore_errors=True)
     install = ROOT / ".ci" / "uv", "pip", "install", "--python", sys.executable
-    target = "--python-platform=windows", "--target", PACKAGES
-    # In two steps, because uv would reject MiniBroker itself for the older Python.
-    requirements = "--requirements", ROOT / "pyproject.toml", "--extra=test", *WINE_CONSTRAINTS
-    run(*install, *target, f"--python-version={PYTHON_VERSION}", *requirements)
-    run(*install, *target, "--no-deps", "--editable", ROOT)
+    platform = "--python-platform=windows", f"--python-version={PYTHON_VERSION}"
+    requirements = "--editable", f"{ROOT}[test]", *WINE_CONSTRAINTS
+    run(*install, *platform, "--target", PACKAGES, *requirements)
 
 
 def set_up() -> None:

@@ -282,7 +282,7 @@ def arguments() -> str:
 def _argument(argument: Argument) -> tuple[str, ...]:
     """Return an argument's name, queue types, valid values and description."""
     kinds = "all" if argument.kinds == KINDS else ", ".join(argument.kinds)
-    values = cell(getattr(argument.check, "__doc__", None) or "").rstrip(".")
+    values = cell((argument.check and argument.check.__doc__) or "").rstrip(".")
     return f"`{argument.name}`", kinds, values, cell(argument.description)
 
 

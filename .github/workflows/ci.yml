@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian 12 packages, as root.
     container:
-      image: python:3.15-bookworm
+      image: python:3.14-bookworm
       options: --init # reaps the orphans of the processes that tests kill
     steps:
       - uses: actions/checkout@v5
@@ -49,6 +49,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.15"
+          python-version: "3.14"
       - run: python -m pip install --editable ".[test]"
       - run: python -m pytest -q -n auto --dist worksteal -m "not integration"

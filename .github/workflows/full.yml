@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 240
     # .ci/run installs Debian 12 packages, as root.
     container:
-      image: python:3.15-bookworm
+      image: python:3.14-bookworm
       options: --init # reaps the orphans of the processes that tests kill
     steps:
       - uses: actions/checkout@v5
@@ -29,4 +29,6 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run --full
+      - name: Install the other Python version
+        run: pip install uv && uv python install 3.15
+      - run: PYTHON=python3.14 .ci/run --full

@@ -22,7 +22,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.15"
+          python-version: "3.14"
       - run: make dist docs PYTHON=python
       - name: Check that the tag matches the version and the changelog
         run: |

@@ -1,6 +1,6 @@
 # A replacement for rabbitmq:management with the same ports, environment, files and tools.
 # From the root of the repository: docker build -f examples/docker/Dockerfile -t minibroker .
-FROM python:3.15-slim
+FROM python:3.14-slim
 COPY pyproject.toml README.md LICENSE /src/
 COPY minibroker /src/minibroker
 COPY client /src/client

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from ...common.time_slices import run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
