@@ -9,12 +9,12 @@ from __future__ import annotations
 REQUIREMENTS = {
     "azure": ("azure-identity>=1.15", "azure-servicebus>=7.15,<8"),
     "brotli": ("brotli>=1.2",),
-    "management": ("anyio>=4", "PyYAML>=6.0.3", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
+    "management": ("anyio>=4", "PyYAML>=6.0.3", "starlette>=0.48", "uvicorn>=0.38", "wsproto>=1.2"),
     "mongodb": ("pymongo>=4.15.2",),
     "nats": ("nats-py>=2.17,<3", "nkeys>=0.2.1"),
     "postgresql": ("psycopg[binary]>=3.2.10",),
     "redis": ("redis>=5.1,<9",),
-    "sqs": ("boto3>=1.36",),
+    "sqs": ("boto3>=1.41",),
     "yaml": ("PyYAML>=6.0.3",),
 }
 """Copied from pyproject.toml, because a frozen program has no package metadata."""

@@ -24,7 +24,7 @@ def test_a_missing_package_gives_installation_advice() -> None:
     with pytest.raises(ImportError) as caught:
         import_optional("minibroker_not_there.errors", "sqs")
     assert str(caught.value) == (
-        'this URL requires the package minibroker_not_there: pip install "boto3>=1.36"'
+        'this URL requires the package minibroker_not_there: pip install "boto3>=1.41"'
     )
 
 
