@@ -11,6 +11,7 @@ import ast
 import asyncio
 import concurrent.futures
 import signal
+import socket
 import ssl
 import sys
 import sysconfig
@@ -92,7 +93,8 @@ ON_INSTANCES = {
     "pytest_terminal": "_set_main_color _tw.width_of_current_line",
     "redis_connection": "_sock",
     "subcommands": "_choices_actions",
-    "thread_future": "_exception _get_snapshot",
+    "thread_future": "_exception" + " _get_snapshot" * (sys.version_info >= (3, 15)),
+    "tls_socket": "_sslobj",
     "uvicorn_signal_handler": "__self__.should_exit",
 }
 """The attribute paths on the object that each fixture returns."""
@@ -287,6 +289,12 @@ def redis_connection():
 @pytest.fixture
 def thread_future():
     return concurrent.futures.Future()
+
+
+@pytest.fixture
+def tls_socket():
+    with ssl.create_default_context().wrap_socket(socket.socket(), server_hostname="x") as wrapped:
+        yield wrapped
 
 
 @pytest.fixture

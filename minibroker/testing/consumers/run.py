@@ -297,7 +297,7 @@ class _ObservedFuture(concurrent.futures.Future[Any]):
             self.is_retrieved = self.done()
 
     def _get_snapshot(self) -> Any:
-        """Note that asyncio is passing the outcome on to a future of its own."""
+        """Note that asyncio is passing the outcome on, which it does this way from Python 3.15."""
         self.is_retrieved = self.done()
         return super()._get_snapshot()  # type: ignore[misc]  # private
 
