@@ -44,6 +44,7 @@ class Lock:
 
     def __init__(self) -> None:
         self._lock = RLock()
+        self.locked = self._lock.locked
         self._depth = 0
         self._begun = self._collected = 0.0
         self.collecting = 0.0

@@ -115,7 +115,7 @@ class LiteQueue:
         for _ in range(number):
             while (message := retried(self.queue.pop)) is None:
                 time.sleep(POLL_INTERVAL)
-            retried(lambda: self.queue.done(message.message_id))
+            retried(partial(self.queue.done, message.message_id, claim_id=message.claim_id))
 
 
 def retried(call: Callable[[], Any]) -> Any:

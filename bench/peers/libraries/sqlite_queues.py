@@ -140,7 +140,8 @@ class LiteQueue(Peer):
         put, take, done = self._queue.put, self._queue.pop, self._queue.done
         for _ in range(number):
             put(TEXT)
-            done(take().message_id)
+            message = take()
+            done(message.message_id, claim_id=message.claim_id)
 
 
 class BareFile:
