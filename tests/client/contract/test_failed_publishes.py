@@ -14,6 +14,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
+from ...support.waiting import wait_until
 from .clients import BlockingChannel, BlockingClient
 
 FULL = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -211,7 +212,7 @@ def test_fire_and_forget_sheds_load_without_errors(client, endpoint):
     channel.declare_queue("small", durable=True, arguments=FULL)
     for key in ("small", "small", "small", "odrers"):
         channel.publish("", key, b"1")
-    assert channel.declare_queue("small", passive=True).message_count == 1
+    wait_until(lambda: channel.declare_queue("small", passive=True).message_count == 1)
     connection.close()
 
 
