@@ -17,7 +17,7 @@ from ..node.option_error import OptionError
 if TYPE_CHECKING:
     from ..container.description import Container
 
-type Section = Callable[[str], "argparse._ActionsContainer"]
+type Section = Callable[[str], argparse._ActionsContainer]
 """Returns the section of the help for an option, given its name without `--`."""
 
 

@@ -22,7 +22,7 @@ from .from_json import is_number
 from .request import ApiRequest
 from .to_json import OMITTED, Fields, Row, row_of
 
-type Columns = dict[str, "Columns | None"]
+type Columns = dict[str, Columns | None]
 """The selected fields by name. Each maps to its selected subfields, or to `None` for all."""
 
 BATCH_SIZE = 16

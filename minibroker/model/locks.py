@@ -9,7 +9,7 @@ from ..errors import BrokerElsewhere
 if TYPE_CHECKING:
     from threading import RLock
 
-type BrokerLock = "RLock | NullLock"
+type BrokerLock = RLock | NullLock
 """The broker lock, which is reentrant and acquired by every client call."""
 
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from .queues import BaseQueue, Entry
     from .settlement import Settlement
 
-type PublishObserver = "Callable[[Message, tuple[BaseQueue, ...], bool], None]"
+type PublishObserver = Callable[[Message, tuple[BaseQueue, ...], bool], None]
 """Receives a published message, the queues that it is about to enter, and its `mandatory` flag."""
 
 

@@ -74,7 +74,7 @@ class NodeManager(Protocol):
         """Release the node's name."""
 
 
-type Manage = Callable[["BrokerProcess"], NodeManager]
+type Manage = Callable[[BrokerProcess], NodeManager]
 
 
 def serve(given: Mapping[str, Any], manage: Manage) -> int:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from .http_auth import HttpAuth
 
 type Backend = 'Literal["internal"] | HttpAuth'
-type Chain = "tuple[Backend | tuple[Backend, Backend], ...]"
+type Chain = tuple[Backend | tuple[Backend, Backend], ...]
 INTERNAL_ONLY: Chain = ("internal",)
 RANGES = {
     "channel_max": (0, 0xFFFF),

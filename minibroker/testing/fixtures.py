@@ -32,7 +32,7 @@ from .plugin_settings import (
 )
 from .plugin_state import SHARED
 
-type Topology = "Callable[[TestBroker], object]"
+type Topology = Callable[[TestBroker], object]
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
 KIT_NAMES = frozenset({"AsyncBrokerTestCase", "BrokerTestCase", "TestBroker"})
 """The names through which a module uses the test kit without its fixtures."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ChannelPair", "Pair", "delivery_fields"]
 
-type ChannelPair = "tuple[Channel, ChannelModel]"
+type ChannelPair = tuple[Channel, ChannelModel]
 
 TICK = 1
 """Milliseconds between steps, so that no two steps publish at the same time."""

@@ -21,7 +21,7 @@ queue_name = st.sampled_from(QUEUES)
 exchange_name = st.sampled_from(EXCHANGES)
 seldom = st.sampled_from((False, False, False, True))
 
-type Declaration = "tuple[dict[str, Any], bool, bool]"
+type Declaration = tuple[dict[str, Any], bool, bool]
 """A queue's arguments, exclusive flag and auto-delete flag."""
 
 SHARED: dict[str, Any] = {

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["STEPS", "Driver", "Step", "topology"]
 
-type Step = "tuple[Any, ...]"
+type Step = tuple[Any, ...]
 
 DEAD = {"x-dead-letter-exchange": "dead"}
 QUORUM = {"x-queue-type": "quorum"}

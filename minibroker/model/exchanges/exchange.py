@@ -23,11 +23,11 @@ from .store import AbstractExchangeStore
 if TYPE_CHECKING:
     from ..vhost import VHost
 
-type Destination = "BaseQueue | Exchange"
+type Destination = BaseQueue | Exchange
 """The target of a binding. Compared by identity."""
 
-type BindingIdentity = "tuple[Destination, str, Hashable]"
-type RoutePattern = "tuple[Hashable, ...] | bytes | None"
+type BindingIdentity = tuple[Destination, str, Hashable]
+type RoutePattern = tuple[Hashable, ...] | bytes | None
 
 
 @dataclass(slots=True, eq=False)

@@ -31,7 +31,7 @@ X_MATCH = "x-match"
 TIMESTAMP_TYPES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
-type RequiredHeader = "tuple[str, FieldValue]"
+type RequiredHeader = tuple[str, FieldValue]
 """The name and value of a header that a binding requires."""
 
 _order = attrgetter("order")

@@ -19,7 +19,7 @@ from .entry import Entry
 if TYPE_CHECKING:
     from .paged import PageOrEntry
 
-type NewFifo = "Callable[[], Fifo]"
+type NewFifo = Callable[[], Fifo]
 
 REQUEUED_FIRST_RANK = -1000
 """The rank of requeued entries that are delivered ahead of all priorities."""

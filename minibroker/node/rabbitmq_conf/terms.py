@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-type Term = "str | list[Term] | tuple[Term, ...]"
+type Term = str | list[Term] | tuple[Term, ...]
 """An atom, a string, a binary or a number is its text. A map is a list of pairs."""
 
 MAX_DEPTH = 32

@@ -54,7 +54,7 @@ PRIORITIES = range(256)
 NO_PRIORITY = -1
 PENDING = -1
 """The placeholder position of a message that will be written by the next commit."""
-type Item = "Any"
+type Item = Any
 """An item of a batch: an entry, the kind and payload of another record, or an `Outcome`."""
 MAX_STORE_REFS = 0xFFFF
 """Maximum number of store references in one record."""

@@ -10,7 +10,7 @@ from minibroker_client.remote.driver import CountingTopologyStore
 
 __all__ = ["TopologyContract"]
 
-type OpenDriver = "Callable[..., Any]"
+type OpenDriver = Callable[..., Any]
 """The type of each backend's fixture that opens drivers in one namespace."""
 
 

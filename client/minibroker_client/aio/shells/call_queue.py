@@ -25,7 +25,7 @@ SEND = "send"
 """The kind of a publish, ack, nack or reject. Consecutive ones are sent as one batch."""
 GET = "get"
 """The kind of a `basic.get`. Consecutive ones share one request."""
-type Outcome = "tuple[asyncio.Future[Any] | None, object, Exception | None]"
+type Outcome = tuple[asyncio.Future[Any] | None, object, Exception | None]
 """A finished call's future, result and error."""
 
 

@@ -22,7 +22,7 @@ from ..core.shared import import_optional
 from .credentials import authorization_hint
 from .error_texts import denied_subject, is_login_rejected
 
-type Request = "tuple[str, bytes, dict[str, str] | None]"
+type Request = tuple[str, bytes, dict[str, str] | None]
 """A request: subject, body and headers."""
 
 

@@ -110,7 +110,7 @@ class BridgeDelivery(SocketDelivery):
     info: SourceInfo
 
 
-type Item = "SocketDelivery | Callable[[], None]"
+type Item = SocketDelivery | Callable[[], None]
 
 
 def _consumer_of(item: Item) -> Subscription | None:

@@ -22,7 +22,7 @@ from .django_connections import call_handler, close_all, return_pooled
 from .executor import argument_for
 from .results import Result, Success
 
-type Jobs = "SimpleQueue[Callable[[], None] | None]"
+type Jobs = SimpleQueue[Callable[[], None] | None]
 DEFAULT_EXECUTOR_THREADS = min(32, (os.cpu_count() or 1) + 4)
 """The same limit as that of asyncio's default executor."""
 

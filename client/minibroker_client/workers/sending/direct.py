@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from ...network.socket_connection import SocketConnection
 
 type Publish = Callable[[str, JobMessage, float], bool]
-type Reply = "SimpleQueue[bool | Exception]"
+type Reply = SimpleQueue[bool | Exception]
 LEFT_TO_THE_LOOP: tuple[type[Exception], ...] = PublisherBlocked, *TEMPORARY_ERRORS
 """The errors after which the event loop must wait or reconnect."""
 UNRESPONSIVE = "the broker is unresponsive or blocks publishers"
