@@ -23,6 +23,10 @@ POLL_INTERVAL = 0.01
 """Seconds between connection attempts while a broker is starting or stopping."""
 EXCLUSIVE_WAIT = 2.0
 """Seconds to wait for a process that has the directory open without sharing it."""
+LAUNCH_WAIT = 5.0
+"""Seconds that a connected client waits for the process that it started. The broker closes a socket
+that stays silent for much longer.
+"""
 STOP_TIMEOUT = 30.0
 """Seconds that a broker process has to write its final checkpoint and exit."""
 REQUEST_TIMEOUT = 5.0
@@ -95,6 +99,8 @@ def connect_with(
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
         sock = try_request(path, request, left)
         if sock is not None:
+            if launch is not None:
+                _await_launch(launch, sock, min(LAUNCH_WAIT, end - monotonic()))
             sock.settimeout(timeout)
             return sock
         if launch is None:
@@ -117,6 +123,19 @@ def _launch_unless_served(directory: Path, options: DirectoryOptions, end: float
         if monotonic() < end:
             return None  # the other user's broker may be starting, or restoring its address
         raise PermissionError(error.errno, FOREIGN_FILES, error.filename) from None
+
+
+def _await_launch(launch: Launch, sock: socket.socket, timeout: float) -> None:
+    """Wait until a launch has won or lost the race, while `sock` keeps the winner running.
+
+    A late process would otherwise open the directory after the application has stopped its broker,
+    for example to delete or copy it.
+    """
+    try:
+        launch.ended.wait(timeout)
+    except BaseException:
+        sock.close()
+        raise
 
 
 def _has_ended(launch: Launch, exclusive_end: float) -> bool:

@@ -68,7 +68,8 @@ class Launch:
             self._process = _start([*_command(), BROKER_ARGUMENT, str(directory)])
         except OSError as error:
             raise LogError(f"cannot start the broker process for {directory}: {error}") from error
-        self._ended = threading.Event()
+        self.ended = threading.Event()
+        """Set when the process has reported whether it has started, or has exited."""
         submit("minibroker-launch", partial(self._supervise, job))
 
     def _supervise(self, job: dict[str, Any]) -> None:
@@ -83,12 +84,12 @@ class Launch:
             for line in iter(process.stdout.readline, b""):
                 self._output += line
                 if line.startswith(b'{"'):
-                    self._ended.set()
+                    self.ended.set()
                     break
         # On Windows, this is the broker itself, which stays until its clients have left.
-        if not (exits.is_exiting() and self._ended.is_set()):
+        if not (exits.is_exiting() and self.ended.is_set()):
             process.wait()
-        self._ended.set()
+        self.ended.set()
 
     def wait(self, timeout: float) -> bool:
         """Return whether the launch has ended, after waiting up to `timeout` seconds.
@@ -96,7 +97,7 @@ class Launch:
         A launch also ends without an error if another process has won the race to start. Raises the
         error that kept the broker from starting.
         """
-        if not self._ended.wait(timeout):
+        if not self.ended.wait(timeout):
             return False
         lines = self._output.strip().splitlines() or [b""]
         try:

@@ -60,6 +60,21 @@ def test_clients_that_start_at_once_get_the_same_broker(directory, url):
         each.close()
 
 
+def test_a_process_that_lost_the_race_does_not_open_the_directory_later(directory, monkeypatch):
+    launches = []
+
+    def launch_too_late(*arguments):
+        winner.share()
+        launches.append(launching.Launch(*arguments))
+        return launches[-1]
+
+    monkeypatch.setattr(connecting, "Launch", launch_too_late)
+    with Broker(data=directory) as winner:
+        connect(directory).close()
+    assert [each.wait(TIMEOUT) for each in launches] == [True]
+    assert not is_locked(directory)
+
+
 @each_socket
 def test_a_killed_broker_is_replaced_despite_its_stale_address(directory):
     with connect(directory):
