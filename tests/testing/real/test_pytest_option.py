@@ -223,6 +223,7 @@ def test_broker_lost_during_the_run_is_one_line_per_test(
         """
         def test_before(broker, broker_connection, request):
             broker_connection.SimpleQueue("q").put(1)
+            broker_connection.default_channel.wait_for_confirms()
             request.config.server.close()
 
         def test_after(broker):
