@@ -16,7 +16,7 @@ import weakref
 from contextlib import suppress
 from typing import Protocol
 
-from minibroker.common import exits
+from minibroker.common import exits, threads
 from minibroker.common.real_time import monotonic
 
 logger = logging.getLogger(__name__)
@@ -45,38 +45,36 @@ class PolledConnection(Protocol):
 
 
 class BackgroundThread:
-    """Polls connections in a thread. Thread-safe, and safe to call from a signal handler."""
+    """Polls connections in a thread. Thread-safe, and safe to call from a signal handler.
+
+    Callers hold no lock: an interrupt could leak it, and stop every connection's heartbeats.
+    """
 
     def __init__(self) -> None:
         self.awake = False
         """Whether the thread will poll all connections within `POLL_INTERVAL` without a wake-up."""
-        self._lock = threading.RLock()
+        self._running = threading.Lock()
+        """Held by the thread that polls. Any further thread exits at once."""
         self._wakeup_lock = _held_lock()
         """Released to wake the thread. Not an `Event`, whose lock could be held by the code that a
         signal handler has interrupted.
         """
-        self._thread: threading.Thread | None = None
         self._connections: weakref.WeakSet[PolledConnection] = weakref.WeakSet()
         self._finalizer_registered = False
 
     def add(self, connection: PolledConnection) -> None:
         """Start polling a connection, which is held by weak reference."""
-        with self._lock:
-            self._connections.add(connection)
-            if self._thread is None:
-                self._wakeup_lock = _held_lock()  # eventlet or gevent may have patched locks by now
-                self._thread = threading.Thread(
-                    target=self._run, name="minibroker-background", daemon=True
-                )
-                with suppress(PythonFinalizationError):  # `flush_at_exit` follows soon
-                    self._thread.start()
+        self._connections.add(connection)
+        if not self._running.locked():
+            thread = threading.Thread(target=self._run, name="minibroker-background", daemon=True)
+            with suppress(PythonFinalizationError):  # `flush_at_exit` follows soon
+                threads.start(thread)
         self._register_multiprocessing_finalizer()
         self.wake()
 
     def remove(self, connection: PolledConnection) -> None:
         """Stop polling a connection."""
-        with self._lock:
-            self._connections.discard(connection)
+        self._connections.discard(connection)
         self.wake()
 
     def wake(self) -> None:
@@ -85,6 +83,15 @@ class BackgroundThread:
             self._wakeup_lock.release()
 
     def _run(self) -> None:
+        # The loop covers a connection that is added just before the release, and starts no thread.
+        while list(self._connections) and self._running.acquire(blocking=False):
+            try:
+                self._wakeup_lock = _held_lock()  # eventlet or gevent may have patched locks by now
+                self._poll_while_connected()
+            finally:
+                self._running.release()
+
+    def _poll_while_connected(self) -> None:
         idle_at = 0.0
         while True:
             now = monotonic()
@@ -97,19 +104,15 @@ class BackgroundThread:
             # A writer that still saw `awake` as True did not wake the thread, so poll once more.
             if self._poll_all(now):
                 continue
-            with self._lock:
-                due = min((each.next_poll_time() for each in self._connections), default=None)
-                if due is None:
-                    self._thread = None
-                    return
+            due = min((each.next_poll_time() for each in self._connections), default=None)
+            if due is None:
+                return
             if self._wakeup_lock.acquire(timeout=min(max(0.0, due - now), 3600.0)):
                 idle_at = monotonic() + IDLE_TIMEOUT
 
     def _poll_all(self, now: float) -> bool:
-        with self._lock:
-            connections = list(self._connections)
         busy = False
-        for each in connections:
+        for each in self._connections:
             try:
                 busy |= each.poll(now)
             except Exception:  # keep polling the other connections

@@ -21,6 +21,7 @@ class FakeConnection:
         self.flushed_at_exit = self.is_forked = False
 
     def poll(self, now: float) -> bool:
+        self.thread = threading.current_thread()
         self.polled.release()
         if self.fails:
             raise KeyError("broken")
@@ -81,13 +82,29 @@ def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
     background = BackgroundThread()
     first = FakeConnection()
     background.add(first)
-    thread = background._thread
-    assert thread is not None
+    assert polled(first, 1)
+    thread = first.thread
     background.remove(first)
     thread.join(20)
     assert not thread.is_alive()
     second = FakeConnection()
     background.add(second)
+    assert polled(second, 1)
+    background.remove(second)
+
+
+def test_a_connection_that_is_added_while_the_thread_exits_is_polled() -> None:
+    class Exiting(BackgroundThread):
+        def _poll_while_connected(self) -> None:
+            super()._poll_while_connected()
+            if added_late:
+                self.add(added_late.pop())
+
+    background, first, second = Exiting(), FakeConnection(), FakeConnection()
+    added_late = [second]
+    background.add(first)
+    assert polled(first, 1)
+    background.remove(first)
     assert polled(second, 1)
     background.remove(second)
 
