@@ -22,7 +22,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache, reduce
+from functools import cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from opcode import opname
 from operator import attrgetter
@@ -238,9 +238,8 @@ def _hide_own_frames(error: BaseException) -> None:
 
 def _leave_profiling_and_run_delayed(frame: FrameType | None) -> None:
     """Run the handlers with tracing enabled, so that they can be debugged or delay others."""
-    # Python 3.11 resumes tracing only at `setprofile`. `reduce` calls that outside any Python
-    # frame, which would otherwise report a return without a call, and so upset coverage.
-    sys.call_tracing(reduce, (lambda *_: _run_delayed(frame), map(sys.setprofile, [None]), None))
+    sys.setprofile(None)
+    sys.call_tracing(_run_delayed, (frame,))
 
 
 @interruptible
