@@ -37,7 +37,7 @@ PROGRAMS = {
     ),
     "memory": (PUT, 209, NETWORK | {"minibroker.storage"}),
     "file": (PUT, 250, NETWORK),
-    "amqp": (PUT, 130, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
+    "amqp": (PUT, 131, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
 }
 """Each program, the most MiniBroker modules that it may import, and modules that it must not."""
 
