@@ -202,9 +202,11 @@ class DeadLetters:
             if self.cycles(target, letter):
                 continue
             if is_counted and isinstance(target, Queue):
-                target._push_slow_path(letter)  # the fast path creates only plain entries
+                accepted = target._push_slow_path(letter)  # the fast path creates plain entries
             else:
-                target.push(letter)
+                accepted = target.push(letter)
+            if not accepted:
+                target.count_drop()
 
     def keep_counts(self, message: Message, letter: ExtendedMessage, entry: Entry | None) -> bool:
         """Give a dead letter its message's delivery counts, and return whether it has any."""

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from .commits import Commit
     from .exchanges import Binding, Exchange
     from .message import Message
+    from .parameters import ParameterKey
     from .queues import BaseQueue
     from .queues.store import AbstractQueueStore
 
@@ -133,6 +134,10 @@ class AbstractJournal(ChannelJournal):
     @abstractmethod
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
         """Record a runtime parameter's new value, or its removal if `value` is `None`."""
+
+    @abstractmethod
+    def counter_set(self, key: ParameterKey, value: int) -> None:
+        """Record a parameter that changes often. A commit has only its latest value."""
 
 
 def has_space_to_copy(journal: ChannelJournal | None, message: Message) -> bool:

@@ -15,9 +15,13 @@ PROTECTED = "protected_from_deletion"
 """The metadata key that protects a virtual host from deletion."""
 QUEUE_EXPIRY = "queue-expiry"
 """The component that overrides `x-expires`, in milliseconds, keyed by queue name."""
+QUEUE_DROPS = "queue-drops"
+"""The component that holds `BaseQueue.dropped`, keyed by queue name."""
 USER_LIMITS = "user-limits"
 """The component that holds per-user limits, keyed by user name."""
-INTERNAL_COMPONENTS = frozenset({METADATA[0], QUEUE_EXPIRY, USER_LIMITS})
+QUEUE_COMPONENTS = QUEUE_DROPS, QUEUE_EXPIRY
+"""The components whose parameters are deleted with their queue."""
+INTERNAL_COMPONENTS = frozenset({METADATA[0], USER_LIMITS, *QUEUE_COMPONENTS})
 """The components that the broker itself writes and reads. They are shown with their object."""
 
 

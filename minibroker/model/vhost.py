@@ -24,7 +24,7 @@ from .journal import AbstractJournal
 from .limits import Limits
 from .message import Message
 from .name_index import NameIndex, PatternIndex
-from .parameters import METADATA, QUEUE_EXPIRY
+from .parameters import METADATA, QUEUE_COMPONENTS, QUEUE_DROPS, QUEUE_EXPIRY
 from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.held import Resource
@@ -285,6 +285,7 @@ class VHost:
         merged = self.policies.queue_settings(declaration.name, settings)
         queue = KINDS[settings.kind](declaration, merged, self, owner, store)
         queue.declared_settings = settings
+        queue.dropped = self.broker.parameters.get((self.name, QUEUE_DROPS, queue.name), 0)
         self.register_queue(queue)
         if owner is not None:
             owner._exclusive_queues[queue.name] = queue
@@ -309,8 +310,9 @@ class VHost:
         consumers = queue.delete()
         if self.journal is not None and queue.store is not None:
             self.journal.queue_removed(queue)
-        if (self.name, QUEUE_EXPIRY, queue.name) in self.broker.parameters:
-            self._store_expiry(queue, None)
+        for component in QUEUE_COMPONENTS if self.broker.parameters else ():
+            if (self.name, component, queue.name) in self.broker.parameters:
+                self.store_parameter(component, queue, None)
         for consumer in consumers:
             channel = consumer.channel
             del channel.consumers[consumer.tag]
@@ -322,18 +324,19 @@ class VHost:
     def set_expiry(self, queue: BaseQueue, milliseconds: int) -> None:
         """Override the `x-expires` value that a queue was declared with."""
         if queue.declared_settings.expires != milliseconds:
-            self._store_expiry(queue, milliseconds)
+            self.store_parameter(QUEUE_EXPIRY, queue, milliseconds)
             queue.declared_settings = replace(queue.declared_settings, expires=milliseconds)
             queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared_settings))
 
-    def _store_expiry(self, queue: BaseQueue, milliseconds: int | None) -> None:
-        key = self.name, QUEUE_EXPIRY, queue.name
-        if milliseconds is None:
+    def store_parameter(self, component: str, queue: BaseQueue, value: object) -> None:
+        """Set one of a queue's internal parameters, or remove it if `value` is `None`."""
+        key = self.name, component, queue.name
+        if value is None:
             del self.broker.parameters[key]
         else:
-            self.broker.parameters[key] = milliseconds
+            self.broker.parameters[key] = value
         if self.journal is not None:
-            self.journal.parameter_set(*key, milliseconds)
+            self.journal.parameter_set(*key, value)
 
     def add_deletion_listener(self, queue: BaseQueue, listener: QueueDeletionListener) -> None:
         """Notify `listener` when a queue is deleted. The listener is held by weak reference."""

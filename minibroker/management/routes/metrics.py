@@ -215,7 +215,7 @@ class Metrics:
             rows = map_under_lock(self._lock, objects, partial(row_of, added))
             found += [Sample(name, sum(row.get(name, 0) for row in rows), {}) for name in added]
         with self._lock:
-            return _as_text(map(self._monotonic, found), "rabbitmq_")
+            return _as_text(map(self._monotonic, found), "rabbitmq_") + self._own_metrics(vhosts)
 
     def per_object(self) -> str:
         """Render `/metrics/per-object`: every queue, channel and connection separately."""
@@ -227,7 +227,17 @@ class Metrics:
         found += _published(vhosts, "channel_", "exchange_")
         found += [*self._deliveries(queues, "channel_", "queue_"), *map(_queue_info, queues)]
         found += self._of_objects(self._groups(vhosts, queues))
-        return _as_text(found, "rabbitmq_")
+        return _as_text(found, "rabbitmq_") + self._own_metrics(vhosts)
+
+    def _own_metrics(self, vhosts: list[VHost]) -> str:
+        """Render the metrics that RabbitMQ lacks."""
+        with self._lock:
+            found = [
+                Sample("queue_messages_dropped_total", queue.dropped, _queue_labels(queue))
+                for queue in _queues(vhosts)
+                if queue.dropped or _has_length_limit(queue)
+            ]
+        return _as_text(found, "minibroker_")
 
     def detailed(
         self, families: Collection[str], vhost_names: Collection[str], queue_names: Collection[str]
@@ -364,6 +374,12 @@ def _queues(vhosts: Iterable[VHost]) -> list[BaseQueue]:
 
 def _queue_labels(queue: BaseQueue) -> Labels:
     return {"vhost": queue.vhost.name, "queue": queue.name}
+
+
+def _has_length_limit(queue: BaseQueue) -> bool:
+    """Return whether a queue may drop. Prometheus sees the first increase only after a 0."""
+    limits = queue.settings.max_length, queue.settings.max_length_bytes
+    return queue.kind != "stream" and limits != (None, None)
 
 
 def _queue_info(queue: BaseQueue) -> Sample:

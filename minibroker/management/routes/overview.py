@@ -6,7 +6,8 @@ import ssl
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
-from operator import itemgetter
+from heapq import nlargest
+from operator import attrgetter, itemgetter
 from urllib.parse import parse_qs
 
 from ...common.protocol_number import ANNOUNCEMENT
@@ -30,6 +31,7 @@ PORT_KEYS = {
     "http/prometheus": "prometheus.tcp.port",
     "https/prometheus": "prometheus.ssl.port",
 }
+MAX_DROPPING_QUEUES = 10
 
 
 def _overview(request: ApiRequest) -> object:
@@ -63,6 +65,7 @@ def _overview(request: ApiRequest) -> object:
         row["churn_rates"] = node.rates.of("churn", asdict(request.broker._model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
         row["object_totals"] = object_totals(vhosts)
+        row |= _drops(vhosts)
         if request.query.get("control") == "count":
             row["control_dropped"] = sum(each.control_dropped for each in vhosts)
             row["cleared_unroutable"] = sum_counts(each.cleared_unroutable for each in vhosts)
@@ -81,6 +84,19 @@ def _overview(request: ApiRequest) -> object:
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
     fields = {name: itemgetter(name) for name in row}
     return detailed(request, row, node.samples.with_samples(request.query, _identity, fields))
+
+
+def _drops(vhosts: Sequence[VHost]) -> Row:
+    """Return the messages that length limits have removed: the total, and the largest shares."""
+    queues = [queue for vhost in vhosts for queue in vhost.queues.values() if queue.dropped]
+    if not queues:
+        return {}
+    largest = [
+        {"vhost": each.vhost.name, "name": each.name, "messages_dropped": each.dropped}
+        for each in nlargest(MAX_DROPPING_QUEUES, queues, key=attrgetter("dropped"))
+    ]
+    total = sum(each.dropped for each in queues)
+    return {"minibroker_dropped": {"total": total, "queues": largest}}
 
 
 def _identity(_: Row) -> str:

@@ -71,6 +71,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         ),
         **node.with_rates(queue_identity, TOTALS),
         "delayed_jobs": lambda queue: delayed(queue.vhost)[queue.name] or OMITTED,
+        "messages_dropped": lambda queue: queue.dropped or OMITTED,
         "messages_dlx": lambda queue: queue.held_count if queue.kind == "quorum" else OMITTED,
         "message_bytes_dlx": lambda queue: (
             queue.held_bytes if isinstance(queue, QuorumQueue) else OMITTED

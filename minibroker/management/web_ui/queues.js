@@ -14,19 +14,20 @@ import { vhostField } from "./pickers.js";
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
-  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,messages_dlx,delayed_jobs,consumers,` +
+  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,messages_dlx,messages_dropped,delayed_jobs,consumers,` +
   "message_stats.publish_details.rate,message_stats.deliver_get_details.rate";
 
 const rateOf = (name) => (queue) => rateCell(queue.message_stats?.[`${name}_details`]?.rate);
 const features = (...items) => h("span", { class: "badges features" }, items);
 
 const heldNote = (queue) => queue.messages_dlx > 0 && h("div", { class: "muted" }, `Holds ${count(queue.messages_dlx, "dead letter")}`);
+const droppedNote = (queue) => queue.messages_dropped > 0 && h("div", { class: "muted" }, `Has dropped ${count(queue.messages_dropped, "message")}`);
 const delayedNote = (queue) => queue.delayed_jobs > 0 && h("div", { class: "muted" }, count(queue.delayed_jobs, "delayed job"));
 
 // Narrow screens have no columns for the type and the features, and show them below the name.
 function nameCell(queue) {
   const items = [...(queue.type === "classic" ? [] : [typeBadge(queue)]), ...featureBadges(queue)];
-  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), delayedNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
+  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), droppedNote(queue), delayedNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
 }
 
 function declare(page) {
@@ -128,6 +129,7 @@ function settings(queue) {
     ["Size of bodies", size(queue.message_bytes ?? 0)],
     ["Dead letters go to", deadLetterLink(queue)],
     ["Held dead letters", queue.messages_dlx > 0 ? count(queue.messages_dlx) : null],
+    ["Dropped by the length limit", queue.messages_dropped > 0 ? count(queue.messages_dropped) : null],
     ["Arguments", pairs(queue.arguments)],
     ["From policies", pairs(queue.effective_policy_definition)],
   ]);

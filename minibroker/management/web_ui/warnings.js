@@ -135,6 +135,12 @@ function unknownResults({ vhost, queues, control }) {
   };
 }
 
+function lengthLimits({ minibroker_dropped: dropped }) {
+  if (!dropped) return null;
+  const title = () => `Length limits have dropped ${count(dropped.total, "message")}`;
+  return listing("warn", dropped.queues, title, (queue) => queueItem(queue, count(queue.messages_dropped)));
+}
+
 function inactiveSettings(sentences) {
   if (sentences.length === 0) return null;
   const title = `${count(sentences.length, "setting has", "settings have")} no effect`;
@@ -204,6 +210,7 @@ export function warnings({ overview, history, isLoading, errors, failed, unknown
   const entries = [
     ...alarms(nodes),
     isLoading ? null : unroutable(overview, history),
+    lengthLimits(overview),
     ...recentErrors(errors),
     ...FAILED_WORK.map((kind) => failedWork(overview, failed, kind)),
     ...unknown.map(unknownResults),

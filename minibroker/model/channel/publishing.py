@@ -129,7 +129,7 @@ def publish(  # noqa: C901, PLR0912, PLR0913 -- the hot path; the fields of basi
         else:
             accepted = self._enqueue_or_return(message, queues, mandatory)
         if not accepted:
-            _report_rejection(self, message)
+            _report_rejection(self, message, queues)
         return 0
     finally:
         try:  # noqa: SIM105 -- `suppress` is too slow here
@@ -250,17 +250,21 @@ def _enqueue(
     if self._confirm_mode:
         return self._publish_confirmed(message, queues, mandatory)
     if not self._enqueue_or_return(message, queues, mandatory):
-        _report_rejection(self, message)
+        _report_rejection(self, message, queues)
     return 0
 
 
-def _report_rejection(channel: Channel, message: Message) -> None:
-    """Report a queue's rejection outside confirm mode, to a client that has asked for that."""
+def _report_rejection(channel: Channel, message: Message, queues: tuple[BaseQueue, ...]) -> None:
+    """Report a queue's rejection outside confirm mode if the client has asked, or else count it."""
     if channel._on_refused is not None:
         channel._on_refused(message, None)
     elif channel.connection._returns_rejected:
         code, name = PreconditionFailed.reply_code, PreconditionFailed.reply_name
         channel.connection._send(Returned(channel, message, code, name))
+    else:
+        for queue in queues:
+            if not queue.verdict(len(message.body)).accepts:
+                queue.count_drop()
 
 
 def _enqueue_or_return(

@@ -19,6 +19,7 @@ from ...model.exchanges import Binding, DelayedExchange, Exchange
 from ...model.exchanges.schedule import DelayedPage
 from ...model.journal import AbstractJournal
 from ...model.message import Message, copy_message
+from ...model.parameters import ParameterKey
 from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
 from ..segments import record
@@ -143,6 +144,8 @@ class Journal(AbstractJournal):
         """Whether `write_pending` is running. Only a signal handler or finalizer can observe it."""
         self._outcomes: list[Outcome] = []
         """The records that stores have contributed to the next batch."""
+        self._counters: dict[ParameterKey, int] = {}
+        """The counters that have changed since the last batch."""
         self.work_announced = False
         """Whether the committer is aware of changes, so that further ones need no notification."""
         self.unindexed_reads = 0
@@ -242,7 +245,14 @@ class Journal(AbstractJournal):
 
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
         """Record a runtime parameter's new value, or its removal if `value` is `None`."""
+        self._counters.pop((vhost, component, name), None)
         self.append(journal_records.make_record(kinds.PARAMETER_SET, vhost, component, name, value))
+
+    def counter_set(self, key: ParameterKey, value: int) -> None:
+        """Record a parameter that changes often. A commit has only its latest value."""
+        self._counters[key] = value
+        if not self.work_announced:
+            self.announce_work()
 
     def bound(self, vhost: str, binding: Binding) -> None:
         """Record a new binding between a durable source and a durable destination."""
@@ -272,7 +282,7 @@ class Journal(AbstractJournal):
     @property
     def has_work(self) -> bool:
         """Whether any change has yet to be written, or any publish to be confirmed."""
-        return bool(self.items or self.dirty_stores or self.confirms)
+        return bool(self.items or self.dirty_stores or self.confirms or self._counters)
 
     def stop(self) -> None:
         """Discard all changes from now on, because no more batches will be taken."""
@@ -318,6 +328,12 @@ class Journal(AbstractJournal):
 
         The stores are added to `changed`.
         """
+        if self._counters:
+            self._outcomes += [
+                journal_records.make_record(kinds.PARAMETER_SET, *key, value)
+                for key, value in self._counters.items()
+            ]
+            self._counters = {}
         timed = self.clock.times.diverged
         for store in self.dirty_stores:
             changed[store] = None
