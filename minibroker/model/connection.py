@@ -106,7 +106,9 @@ class Connection:
         empty transaction waits for its earlier messages to be on disk.
         """
         self._is_bridge_source = False
-        """Whether a bridge consumes here. `drop_oldest` may then drop the unacked deliveries."""
+        """Whether a bridge consumes here. `drop_oldest` may then drop the unacked deliveries, and
+        requeueing them does not count towards a delivery limit.
+        """
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
         self._delivery_index = DeliveryIndex(_index_key, enabled=False)

@@ -187,7 +187,7 @@ class Declarations:
                 error._is_passive = True
                 raise
         if not declaration.exclusive:
-            self._apply_default_queue_type(declaration)
+            self.apply_default_queue_type(declaration)
         if not declaration.server_named:
             _check_not_reserved("queue", name)  # even if the queue exists, as in RabbitMQ
         current = self.vhost.queues.get(name)
@@ -204,7 +204,7 @@ class Declarations:
             raise
         return _touch_on_declare(current)
 
-    def _apply_default_queue_type(self, declaration: QueueDeclaration) -> None:
+    def apply_default_queue_type(self, declaration: QueueDeclaration) -> None:
         """Give a declaration without `x-queue-type` the vhost's default type, if compatible."""
         default = self.vhost.default_queue_type
         if default is None or "x-queue-type" in declaration.arguments:

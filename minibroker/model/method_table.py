@@ -7,11 +7,19 @@ in-process transports dispatch through it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from ..common.lazy_imports import LazyModule
 from ..errors import InternalError, NotImplementedByBroker
 from ..wire.amqp import spec
 from .channel import Channel
+
+if TYPE_CHECKING:
+    from .links import source as link_source
+    from .links import status as link_status
+else:
+    link_source = LazyModule("minibroker.model.links.source")
+    link_status = LazyModule("minibroker.model.links.status")
 
 
 class NotWritten(InternalError):
@@ -55,6 +63,10 @@ def _purge(channel: Channel, method: spec.QueuePurge) -> int:
     return count
 
 
+def _report_link(channel: Channel, method: spec.BridgeStatus) -> None:
+    link_status.report(channel, method)
+
+
 def _flow(_: Channel, method: spec.ChannelFlow) -> bool:
     if not method.active:
         raise NotImplementedByBroker("active=false")
@@ -72,6 +84,15 @@ METHODS: dict[
     ),
     spec.BasicRecover: (lambda channel, it: channel.recover(it.requeue), spec.BasicRecoverOk),
     spec.BasicRecoverAsync: (lambda channel, it: channel.recover(it.requeue), None),
+    spec.BridgeLimits: (
+        lambda channel, it: link_source.change_limits(channel, it.queue, it.arguments),
+        spec.BridgeLimitsOk,
+    ),
+    spec.BridgeNotes: (
+        lambda channel, it: link_source.exchange_notes(channel, it.queue, it.notes),
+        spec.BridgeNotesOk,
+    ),
+    spec.BridgeStatus: (_report_link, None),
     spec.ChannelFlow: (_flow, spec.ChannelFlowOk),
     spec.ConfirmSelect: (lambda channel, _: channel.confirm_select(), spec.ConfirmSelectOk),
     spec.ExchangeBind: (

@@ -17,9 +17,15 @@ QUEUE_EXPIRY = "queue-expiry"
 """The component that overrides `x-expires`, in milliseconds, keyed by queue name."""
 QUEUE_DROPS = "queue-drops"
 """The component that holds `BaseQueue.dropped`, keyed by queue name."""
+QUEUE_LIMITS = "queue-limits"
+"""The component that replaces the arguments for length limits, keyed by queue name."""
+LINK_ARRIVALS = "link-arrivals"
+"""The component that holds the `Arrivals` of a link's source queue, keyed by queue name."""
+LINK_NOTES = "link-notes"
+"""The component that holds a link's record of its declarations, keyed by queue name."""
 USER_LIMITS = "user-limits"
 """The component that holds per-user limits, keyed by user name."""
-QUEUE_COMPONENTS = QUEUE_DROPS, QUEUE_EXPIRY
+QUEUE_COMPONENTS = QUEUE_DROPS, QUEUE_EXPIRY, QUEUE_LIMITS, LINK_ARRIVALS, LINK_NOTES
 """The components whose parameters are deleted with their queue."""
 INTERNAL_COMPONENTS = frozenset({METADATA[0], USER_LIMITS, *QUEUE_COMPONENTS})
 """The components that the broker itself writes and reads. They are shown with their object."""

@@ -11,8 +11,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
 
+from ..common.lazy_imports import LazyModule
 from ..wire.fields import Table
-from .arguments import QueueDeclaration, QueueSettings
+from .arguments import QueueDeclaration, QueueSettings, settings_from_declaration
 from .connection import Connection
 from .dead_letter import DeadLetters
 from .declare import Declarations
@@ -24,7 +25,14 @@ from .journal import AbstractJournal
 from .limits import Limits
 from .message import Message
 from .name_index import NameIndex, PatternIndex
-from .parameters import METADATA, QUEUE_COMPONENTS, QUEUE_DROPS, QUEUE_EXPIRY
+from .parameters import (
+    LINK_ARRIVALS,
+    METADATA,
+    QUEUE_COMPONENTS,
+    QUEUE_DROPS,
+    QUEUE_EXPIRY,
+    QUEUE_LIMITS,
+)
 from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.held import Resource
@@ -35,6 +43,10 @@ from .statistics import queue_counts
 
 if TYPE_CHECKING:
     from .broker_model import BrokerModel
+    from .links import source as link_source
+    from .links.status import LinkReport
+else:
+    link_source = LazyModule("minibroker.model.links.source")
 
 PREDECLARED = {
     "amq.direct": "direct",
@@ -130,6 +142,8 @@ class VHost:
         self.replies: dict[str, ReplyQueue] = {}
         """The active direct reply-to addresses."""
         self.connections: set[Connection] = set()
+        self.links: dict[tuple[str, str], LinkReport] = {}
+        """The reports of bridge links, by source queue and link name."""
         self._deletion_listeners: dict[str, WeakSet[QueueDeletionListener]] = {}
         """Deletion listeners by queue name."""
         self.deleted_counts: Counter[str] = Counter()
@@ -279,13 +293,18 @@ class VHost:
         store: AbstractQueueStore | None,
     ) -> BaseQueue:
         """Create and register a queue without journaling it, applying the matching policies."""
-        expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))
-        if expires is not None:
+        stored, name = self.broker.parameters, declaration.name
+        if (limits := stored.get((self.name, QUEUE_LIMITS, name))) is not None:
+            declaration = link_source.with_limits(declaration, limits)
+            settings = settings_from_declaration(declaration, self.profile)
+        if (expires := stored.get((self.name, QUEUE_EXPIRY, name))) is not None:
             settings = replace(settings, expires=expires)
-        merged = self.policies.queue_settings(declaration.name, settings)
+        merged = self.policies.queue_settings(name, settings)
         queue = KINDS[settings.kind](declaration, merged, self, owner, store)
         queue.declared_settings = settings
-        queue.dropped = self.broker.parameters.get((self.name, QUEUE_DROPS, queue.name), 0)
+        queue.dropped = stored.get((self.name, QUEUE_DROPS, name), 0)
+        if (self.name, LINK_ARRIVALS, name) in stored:
+            link_source.attach(queue)
         self.register_queue(queue)
         if owner is not None:
             owner._exclusive_queues[queue.name] = queue
@@ -335,7 +354,7 @@ class VHost:
             del self.broker.parameters[key]
         else:
             self.broker.parameters[key] = value
-        if self.journal is not None:
+        if self.journal is not None and (value is None or queue.store is not None):
             self.journal.parameter_set(*key, value)
 
     def add_deletion_listener(self, queue: BaseQueue, listener: QueueDeletionListener) -> None:

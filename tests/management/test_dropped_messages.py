@@ -28,10 +28,10 @@ def test_the_api_and_the_metrics_have_the_count(broker, api):
     channel = capped(broker)
     line = 'minibroker_queue_messages_dropped_total{vhost="/",queue="spool"} %d\n'
     assert line % 0 in Metrics(Node(broker)).aggregated()
-    assert "minibroker_dropped" not in api.get("overview")
+    assert "minibroker_dropped" not in api.get("/api/overview")
     publish(channel, 9)
-    assert api.get("queues/%2F/spool")["messages_dropped"] == 7
-    assert api.get("overview")["minibroker_dropped"] == {
+    assert api.get("/api/queues/%2F/spool")["messages_dropped"] == 7
+    assert api.get("/api/overview")["minibroker_dropped"] == {
         "total": 7,
         "queues": [{"vhost": "/", "name": "spool", "messages_dropped": 7}],
     }

@@ -1,13 +1,13 @@
 """Commands that manage a running MiniBroker or RabbitMQ, or a data directory, through the HTTP API.
 
-`arguments` defines the command-line arguments. `lists`, `objects`, `messages`, `jobs` and `tail`
-send the requests through `minibroker.admin`, and `text` formats the responses.
+`arguments` defines the command-line arguments. `status`, `lists`, `objects`, `messages`, `jobs` and
+`tail` send the requests through `minibroker.admin`, and `text` formats the responses.
 """
 
 from __future__ import annotations
 
 COMMANDS = {
-    "status": "show a broker's version, listeners and totals",
+    "status": "show a broker's version, listeners, totals and bridge links",
     "queues": "list queues and their message counts",
     "exchanges": "list exchanges",
     "bindings": "list bindings",

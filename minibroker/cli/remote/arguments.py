@@ -29,7 +29,7 @@ from .. import count
 from ..broker_choice import open_api
 from .completion import SHELLS, add_name, run_completion
 from .jobs import run_change, run_delayed, run_jobs
-from .lists import LISTS, run_list, run_status
+from .lists import LISTS, run_list
 from .messages import (
     run_delete_messages,
     run_get,
@@ -40,6 +40,7 @@ from .messages import (
     run_transfer,
 )
 from .objects import OBJECTS, run_close, run_declare, run_delete, string_pairs
+from .status import run_status
 from .tail import OUTCOMES, run_tail
 from .text import print_notice, print_requeue_plan
 
@@ -220,6 +221,10 @@ def _local_time(text: str) -> str:
         ) from None
 
 
+def _status(parser: ArgumentParser) -> None:
+    parser.epilog = f"{EPILOG} It is also 1 if a bridge link is stalled, failed or disconnected."
+
+
 def _peek(parser: ArgumentParser) -> None:
     _queue(parser)
     parser.add_argument(
@@ -380,7 +385,7 @@ def _close(parser: ArgumentParser) -> None:
 
 
 OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
-    "status": (run_status, lambda _: None),
+    "status": (run_status, _status),
     "peek": (run_peek, _peek),
     "tail": (run_tail, _tail),
     "get": (run_get, _get),

@@ -23,6 +23,7 @@ from starlette.routing import Route
 
 from ...core.broker import CoreBroker
 from ...model.channel import Channel
+from ...model.links.status import LinkStatus, links_of
 from ...model.queues import KINDS, BaseQueue
 from ...model.statistics import SIZE_BUCKETS, Counts, queue_counts, sum_counts, vhost_counts
 from ...model.vhost import VHost
@@ -237,6 +238,7 @@ class Metrics:
                 for queue in _queues(vhosts)
                 if queue.dropped or _has_length_limit(queue)
             ]
+            found += [each for vhost in vhosts for it in links_of(vhost) for each in _of_link(it)]
         return _as_text(found, "minibroker_")
 
     def detailed(
@@ -374,6 +376,16 @@ def _queues(vhosts: Iterable[VHost]) -> list[BaseQueue]:
 
 def _queue_labels(queue: BaseQueue) -> Labels:
     return {"vhost": queue.vhost.name, "queue": queue.name}
+
+
+def _of_link(link: LinkStatus) -> Iterator[Sample]:
+    labels = {"vhost": link.vhost, "queue": link.queue, "link": link.name}
+    yield Sample(
+        "link_info", 1, labels | {"state": link.state, "last_error": link.last_error or ""}
+    )
+    yield Sample("link_healthy", int(link.healthy), labels)
+    yield Sample("link_backlog_messages", link.backlog or 0, labels)
+    yield Sample("link_oldest_message_age_seconds", link.oldest_age or 0, labels)
 
 
 def _has_length_limit(queue: BaseQueue) -> bool:

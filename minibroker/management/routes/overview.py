@@ -11,6 +11,7 @@ from operator import attrgetter, itemgetter
 from urllib.parse import parse_qs
 
 from ...common.protocol_number import ANNOUNCEMENT
+from ...model.links.status import links_of
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
@@ -66,6 +67,8 @@ def _overview(request: ApiRequest) -> object:
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
         row["object_totals"] = object_totals(vhosts)
         row |= _drops(vhosts)
+        if links := [asdict(link) for vhost in vhosts for link in links_of(vhost)]:
+            row["minibroker_links"] = links
         if request.query.get("control") == "count":
             row["control_dropped"] = sum(each.control_dropped for each in vhosts)
             row["cleared_unroutable"] = sum_counts(each.cleared_unroutable for each in vhosts)

@@ -6,6 +6,7 @@ import { emptyState, searchBox } from "./components.js";
 import { routesByVhost, WORKER_SUFFIX } from "./dead_letters.js";
 import { count, h } from "./dom.js";
 import { Flow } from "./flow.js";
+import { linksTable } from "./links.js";
 import { enableButton } from "./task_events.js";
 import { map } from "./topology.js";
 import { unroutableCount, warnings } from "./warnings.js";
@@ -129,10 +130,10 @@ export const overview = {
     if (vhosts.size === 0) return stack(problems, emptyState("You have no permissions in any virtual host."));
     if (queues.length === 0 && exchanges.every(({ name }) => name === "" || name.startsWith("amq."))) {
       const vhost = vhosts.has("/") ? "/" : [...vhosts.keys()][0];
-      return stack(problems, welcome(page, totals, page.data(WHOAMI)?.name, vhost));
+      return stack(problems, linksTable(totals), welcome(page, totals, page.data(WHOAMI)?.name, vhost));
     }
     const retained = queues.reduce((sum, each) => sum + (each.type === "stream" ? (each.messages_ready ?? 0) : 0), 0);
     const note = retained > 0 && `Ready includes ${count(retained, "message")} that streams retain.`;
-    return stack(summary(totals), problems, charts(totals.queue_totals, totals.message_stats, note), topology(page, vhosts, now));
+    return stack(summary(totals), problems, linksTable(totals), charts(totals.queue_totals, totals.message_stats, note), topology(page, vhosts, now));
   },
 };

@@ -263,7 +263,7 @@ def _settle_group(self: Channel, entries: list[Entry], settlement: Settlement) -
         queue.requeued += len(entries)
         if resumable is not None:
             queue.consumers.resume((resumable,))
-        queue.requeue(entries, settlement.cause)
+        queue.requeue(entries, "link" if self.connection._is_bridge_source else settlement.cause)
         return
     if resumable is not None and queue.consumers.has_kept_turn(resumable):
         queue.consumers.resume((resumable,))

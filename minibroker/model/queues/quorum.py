@@ -266,16 +266,15 @@ class QuorumQueue(Queue):
 
         With a delivery limit, requeued entries go ahead of all never-delivered ones. Without one,
         they go to the tail up to RabbitMQ 4.2, unless the consumer was lost (observed). Entries
-        that never reached the application go to the front and keep their counts.
+        that never reached the application go to the front and keep their counts. So do those
+        of a bridge link, which are only marked as redelivered: no message causes its restart.
         """
-        profile, seen = self.vhost.profile, cause != "unseen"
+        profile, seen = self.vhost.profile, cause not in {"unseen", "link"}
         if cause == "recover" and not profile.nack_counts_delivery:
             cause = "nack"
         counts = seen and (cause != "nack" or profile.nack_counts_delivery)
         limit = self.settings.delivery_limit
-        to_the_tail = (
-            limit is None and cause not in {"lost", "unseen"} and profile.quorum_requeues_to_tail
-        )
+        to_the_tail = limit is None and seen and cause != "lost" and profile.quorum_requeues_to_tail
         requeued: list[ExtendedEntry] = []
         over_limit: list[Entry] = []
         for entry in entries:
@@ -286,7 +285,7 @@ class QuorumQueue(Queue):
                 self.seq,
                 entry.expires,
                 entry.deliveries + counts,
-                entry.acquired + seen,
+                entry.acquired + (cause != "unseen"),
             )
             updated.original_seq = first_seq = entry.first_seq
             if first_seq in self.timed_out:

@@ -6,16 +6,14 @@ docs/reference/native-protocol.md, "Bridge sources".
 
 from __future__ import annotations
 
-from os import urandom
-
 from ...model.queues import Entry
 from ...model.queues.entry_info import entry_info
 from ...wire.amqp.frames import Piece
-from ...wire.amqp.spec import BasicCancel, BasicNack, MethodRecord
+from ...wire.amqp.spec import BasicCancel, MethodRecord
 from .batches import NativeChannel
 from .deliveries import UNLIMITED_CREDIT, NativeDeliveryEncoder
 
-INFO_SIZE = 64
+INFO_SIZE = 80
 """Maximum size in bytes of the encoded entry information in a route."""
 
 
@@ -26,7 +24,7 @@ class BridgeDeliveryEncoder(NativeDeliveryEncoder):
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
         """Add a delivery to the current frame, with a new route if its information differs."""
-        info = entry_info(entry, urandom)
+        info = entry_info(entry)
         # The offset from the tag is the same for consecutive messages, so they share a route.
         values = info.seq - entry.tag, info.epoch, info.level, info.expires, info.queue_ttl
         if values != self._info:
@@ -41,15 +39,12 @@ class BridgeDeliveryEncoder(NativeDeliveryEncoder):
 
 
 class BridgeChannel(NativeChannel):
-    """A channel on which a bridge can requeue its messages without counting them as delivered."""
+    """A channel on which a bridge can requeue all of a cancelled consumer's messages in order."""
 
     __slots__ = ()
 
     def method(self, method: MethodRecord) -> None:
         """Execute a method and send its reply. Raises `AMQPError`."""
-        if isinstance(method, BasicNack) and method.requeue and not method.multiple:
-            self.model._requeue_unseen([method.delivery_tag])
-            return
         if isinstance(method, BasicCancel):
             self._send_without_credit()
         super().method(method)

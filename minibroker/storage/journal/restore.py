@@ -213,7 +213,7 @@ def _restore(state: State, journal: Journal) -> None:
     for each in model.vhosts.values():
         each.journal = journal
     for quorum, entries in lost:
-        quorum.requeue(entries, "lost")
+        quorum.requeue(entries, "lost" if quorum.arrivals is None else "link")
 
 
 def _restore_settings(state: State, model: BrokerModel) -> None:

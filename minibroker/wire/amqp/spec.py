@@ -541,3 +541,33 @@ class JobsRequest(NamedTuple):
 @_method(JOBS_CLASS, 41, "longstr")
 class JobsRequestOk(NamedTuple):
     data: bytes = b""
+
+
+@_method(JOBS_CLASS, 50, "shortstr shortstr longstr longstr")
+class BridgeStatus(NamedTuple):
+    queue: str = ""
+    state: str = ""
+    link: bytes = b""
+    last_error: bytes = b""
+
+
+@_method(JOBS_CLASS, 60, "shortstr longstr")
+class BridgeNotes(NamedTuple):
+    queue: str = ""
+    notes: bytes = b""
+
+
+@_method(JOBS_CLASS, 61, "longstr")
+class BridgeNotesOk(NamedTuple):
+    notes: bytes = b""
+
+
+@_method(JOBS_CLASS, 70, "shortstr table")
+class BridgeLimits(NamedTuple):
+    queue: str = ""
+    arguments: Table = _NONE
+
+
+@_method(JOBS_CLASS, 71, "")
+class BridgeLimitsOk(NamedTuple):
+    pass
