@@ -8,12 +8,10 @@ from typing import cast
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..lifecycle.reconnect import Outage
-from ..lifecycle.recovery import restore_topology
-from ..lifecycle.topology import Topology
 from ..outbox.host import ConnectingHost, Publisher, SendingChannel, Session
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener
-from ..transport.steps import run
+from ..transport.steps import ChannelSource
 from .engine import Engine, Lifecycle
 
 
@@ -56,9 +54,9 @@ class EngineHost(ConnectingHost):
         channel.call(ConfirmSelect())
         return channel
 
-    def declare(self, session: Session, topology: Topology) -> None:
-        """Replay stored declarations."""
-        run(restore_topology(topology, cast("Lifecycle", session).open_transport()))
+    def transport(self, session: Session) -> ChannelSource:
+        """Return the session's transport connection."""
+        return cast("Lifecycle", session).open_transport()
 
     def publishers(self) -> Sequence[Publisher]:
         """Return the application's open channels."""

@@ -12,7 +12,7 @@ from ..lifecycle.topology import Topology
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener, PropertyValues, Returned
 from ..transport.publishes import PublishTracker
-from ..transport.steps import MaybeAwaitable, SocketChannel, run
+from ..transport.steps import ChannelSource, MaybeAwaitable, SocketChannel, run
 
 type Recovery = Callable[[], Coroutine[Any, Any, None]]
 """A part of sending that needs replies from the broker, such as opening a channel."""
@@ -128,8 +128,9 @@ class Host(Protocol):
         """Open a channel in confirm mode, or raise one of `connection_errors`."""
         ...
 
-    def declare(self, session: Session, topology: Topology) -> MaybeAwaitable[None]:
-        """Replay stored declarations."""
+    def transport(self, session: Session) -> ChannelSource:
+        """Return the transport connection, for declarations."""
+        ...
 
     def recover(self, recovery: Recovery) -> None:
         """Run a recovery. A host that runs it in the background must not send until it ends."""

@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import Literal
 
 from ..exceptions import (
+    AccessRefused,
     ChannelException,
     FailedMessage,
     MessageNacked,
@@ -74,6 +75,8 @@ class Outcomes:
         self._returns: deque[tuple[int, Publisher, Returned, StoredMessage]] = deque()
         """The returned mandatory messages that have not been reported yet."""
         self._waiters: dict[int, Waiter] = {}
+        self.doubtful: set[int] = set()
+        """The keys of the messages with a delay that an exchange of unknown type has returned."""
 
     def set_waiter(self, key: int, waiter: Waiter) -> None:
         """Record the call that is notified of a message's first outcome."""
@@ -106,6 +109,8 @@ class Outcomes:
         if self._store.is_durable:  # these are obsolete, and would pile up if no caller ever waits
             self._nacked.pop(key, None)
             self._errors.pop(key, None)
+            if self.doubtful:
+                self.doubtful.discard(key)
         if self._waiters:
             self._release_waiter(key)
 
@@ -133,6 +138,11 @@ class Outcomes:
             self._release_waiter(key)
         else:
             self.remove(key)
+
+    def on_held(self, key: int, message: StoredMessage, reason: str, changes: int) -> None:
+        """Refuse a message that the broker may have. Its publisher must not send it again."""
+        self._release_waiter(key)
+        self.on_rejected(key, message, AccessRefused(reason), changes)
 
     def on_returned(
         self, key: int, message: StoredMessage, returned: Returned, changes: int

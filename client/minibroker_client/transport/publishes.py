@@ -77,10 +77,18 @@ def can_detect_unroutable(
     RabbitMQ's plugin returns each message that it delays, and still delivers it. `may_delay`
     is called only for a message with a delay, and returns whether the plugin may hold it.
     """
-    has_plugin_delay = headers and exchange and not capabilities.delay and has_delay(headers)
-    if has_plugin_delay and may_delay(exchange):
+    if has_plugin_delay(capabilities, exchange, headers) and may_delay(exchange):
         return False
     return capabilities.returns
+
+
+def has_plugin_delay(
+    capabilities: Capabilities, exchange: str, headers: Mapping[str, Any] | None
+) -> bool:
+    """Return whether RabbitMQ's plugin would hold and return a message, if its exchange delays."""
+    if not (headers and exchange and capabilities.returns) or capabilities.delay:
+        return False
+    return has_delay(headers)
 
 
 def may_delay_by_declarations(exchange: str, declared: Mapping[str, ExchangeDeclare]) -> bool:

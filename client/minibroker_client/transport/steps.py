@@ -219,6 +219,9 @@ class SocketChannel(Protocol):
         """
         ...
 
+    def send_nowait(self, method: Any) -> None:
+        """Send a method that has no reply."""
+
     def may_be_clustered(self) -> bool:
         """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
         ...

@@ -10,13 +10,13 @@ from threading import RLock
 from typing import cast
 
 from ...exceptions import ConnectionException, ConnectionLost, MessageReturned
-from ...lifecycle.recovery import restore_topology
 from ...lifecycle.topology import Topology
 from ...message import returned_error
 from ...outbox.host import Host, Publisher, Recovery, SendingChannel, Session
 from ...settings.records import Settings
 from ...transport import get_transport
 from ...transport.base import Capabilities, Listener, Returned
+from ...transport.steps import ChannelSource
 from ..async_channel import Channel
 from ..async_connection import Connection
 from .loop_channel import LoopChannel
@@ -120,9 +120,9 @@ class LoopHost(Host, Session):
         await channel.open(listener)
         return channel
 
-    async def declare(self, session: Session, topology: Topology) -> None:
-        """Replay stored declarations."""
-        await restore_topology(topology, self.shell)
+    def transport(self, session: Session) -> ChannelSource:
+        """Return the restored transport connection."""
+        return self.shell
 
     def recover(self, recovery: Recovery) -> None:
         """Start a task that runs a recovery, and then calls `on_recovered` with its error."""
