@@ -31,9 +31,9 @@ _DESCRIPTION = (
     "own limits (x-max-length-bytes, x-overflow). Any transport URL works: "
     "file:///directory, minibroker://, amqp:// and so on. TLS certificates go in the URL, "
     "which must then be quoted: "
-    "amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key. In a "
-    "file:// directory, a missing queue, exchange or binding is declared automatically, "
-    "unless you pass --no-declare. --bind always declares the source queue."
+    "amqps://central/?ssl_ca_certs=ca.pem&ssl_certfile=me.pem&ssl_keyfile=me.key. The link waits "
+    "for a missing source queue, unless --declare or --bind creates it. `minibroker status` shows "
+    "the links that read from a MiniBroker."
 )
 _EPILOG = (
     "On a terminal, progress is shown in a status line. Otherwise each busy link is logged "
@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add(
         "--declare", action=argparse.BooleanOptionalAction,
         help="declare missing queues and exchanges on both brokers, or wait until an application "
-        "has declared them (default: declare them only in file:// directories)",
+        "has declared them (default: declare them only in a file:// target)",
     )  # fmt: skip
     add("--name", metavar="NAME", help="link name, used in logs and in the loop-prevention header")
     add("--rate", type=float, metavar="N", help="forward at most N messages per second")

@@ -263,15 +263,29 @@ def test_one_command_sets_up_a_new_data_directory(
 
 
 @pytest.mark.integration
-def test_no_declare_waits_for_the_queue_of_the_application(tmp_path, server_url, bridge):
+def test_it_waits_for_the_queue_of_the_application(tmp_path, server_url, bridge):
     url = f"file://{tmp_path}/spool?shared=true"
     to = ["--to", server_url, "--exchange", "", "--routing-key", "out"]
     with Connection(url) as application:
         application.connect()
-        process = bridge("--from", url, "--queue", "q", *to, "--no-declare")
+        process = bridge("--from", url, "--queue", "q", *to)
         assert any("no queue 'q'" in line for line in process.stderr)
         application.Producer().publish(b"1", routing_key="q", declare=[Queue("q", message_ttl=60)])
         assert [bytes(each.body) for each in received(server_url, 1)] == [b"1"]
+
+
+@pytest.mark.integration
+def test_it_exits_with_an_error_when_no_link_is_left(tmp_path, server_url, bridge):
+    url = store_messages(tmp_path / "spool", b"1")
+    path = tmp_path / "bridge.toml"
+    path.write_text(
+        f'[[link]]\nfrom = "{url}"\nqueue = "q"\nto = "{server_url}"\nexchange = ""\n'
+        "queue_arguments = { x-message-ttl = 5 }\n"
+    )
+    process = bridge("--config", str(path))
+    log = process.communicate(timeout=TIMEOUT)[1]
+    assert (process.returncode, "Traceback" in log) == (1, False)
+    assert "queue 'q' does not fit the link's settings" in log
 
 
 @pytest.mark.integration

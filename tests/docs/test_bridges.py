@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker
+from minibroker.cli import main
 from minibroker_client import Connection, Exchange, JobClient, Queue
 
 from ..support.servers.serve import CliProcess, environment
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 PAGE = "docs/embedding/bridges.md"
 FORWARD = example(PAGE, "with Bridge(link)")
+FIRST_COMMAND = example(PAGE, "central.example/ --exchange readings\n")
 URL_LINE = 'CENTRAL = "memory://central"'
 TRANSPORTS = ["memory", "file", "minibroker-native", "amqp", "rabbitmq"]
 
@@ -103,9 +105,29 @@ def has_consumer(connection, queue):
 @pytest.mark.integration
 def test_the_first_command_forwards_a_message(site):
     received = subscribe(site.central, "readings")
-    with site.bridge(example(PAGE, "--no-declare")):
+    with site.bridge(FIRST_COMMAND):
         site.local.SimpleQueue("outgoing").put("21.5")
         assert received.get(timeout=TIMEOUT).payload == "21.5"
+
+
+@pytest.mark.integration
+def test_the_status_shows_a_link_that_waits_for_its_exchange(site, capsys):
+    site.local.SimpleQueue("outgoing").put("21.5")
+    with site.bridge(FIRST_COMMAND):
+        wait_until(lambda: main(shlex.split(example(PAGE, "minibroker status"))[1:]) == 1)
+    assert "stalled, queue outgoing, backlog 1" in capsys.readouterr().out
+
+
+@pytest.mark.integration
+def test_the_sensor_link_moves_readings_to_the_device(site, tmp_path):
+    config = example(PAGE, "device-7-sensors").replace("mqtt://localhost", site.server.mqtt_url)
+    config = config.replace("minibroker://localhost/", "file:spool?shared=true")
+    (tmp_path / "bridge.toml").write_text(config, encoding="utf-8")
+    readings = subscribe(site.local, "readings")
+    with site.bridge("minibroker bridge --config bridge.toml"):
+        wait_until(
+            lambda: publish(site.central, "amq.topic", "sensors.7", b"1") or readings.qsize()
+        )
 
 
 @pytest.mark.integration

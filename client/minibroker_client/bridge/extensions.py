@@ -17,3 +17,16 @@ class BridgeOnlyTransport(Transport, Protocol):
 
     def check(self, address: Address) -> None:
         """Validate the address and its options without connecting. Raises `ValueError`."""
+
+
+class SubscribingChannel(Protocol):
+    """The source channel of such a transport."""
+
+    def dispatch(self) -> None:
+        """Pass all received messages to the consumer callback, without reading more."""
+
+
+class OnlyCopy:
+    """The base class of a delivery that its source never repeats, such as one with MQTT's QoS 0."""
+
+    __slots__ = ()

@@ -27,7 +27,8 @@ class Health:
     """The name of the link."""
     state: State = "starting"
     """`"starting"`, `"running"`, `"retrying"` (the source or target is unreachable or returned an
-    error), `"stopped"`, or `"failed"` (an unexpected exception ended the link).
+    error), `"stopped"`, or `"failed"` (the settings do not fit a broker, or an unexpected
+    exception ended the link).
     """
     since: datetime = field(default_factory=_now)
     """The time at which the link entered its current state, in UTC."""
@@ -54,7 +55,9 @@ class Health:
     were deleted at the source.
     """
     dropped: int = 0
-    """The number of messages that were deleted because `unroutable` or `unfit` is `"drop"`."""
+    """The number of messages that were deleted because `unroutable` or `unfit` is `"drop"`, or
+    that had MQTT's QoS 0 and were not forwarded when the link stopped.
+    """
     dead_lettered: int = 0
     """The number of messages that were rejected at the source because `unroutable` or `unfit` is
     `"dead-letter"`.

@@ -50,7 +50,6 @@ HEARTBEAT = 6
 """The default heartbeat interval, in seconds. A dead network is detected after two intervals."""
 DEFAULT_INTERVAL_START = 0.5
 """The default of `interval_start`, in seconds."""
-"""The URL schemes for which all transport options are known, and can be validated."""
 Where = str | Sequence[str] | EmbeddedBroker
 """A URL, a list of URLs for failover, or an in-process broker."""
 type Policy = Literal["retry", "drop", "dead-letter"]
@@ -134,6 +133,7 @@ _VALIDATORS: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
         lambda value: value in get_args(Policy.__value__),
         ("unroutable", "unfit"),
     ),
+    ("true or false", lambda value: isinstance(value, bool), ("persistent",)),
     ("true, false or a list of 'from' and 'to'", _are_sides, ("declare",)),
 )
 """`(expected value, predicate, setting names)` triples, in the order in which they are checked."""
@@ -189,23 +189,28 @@ class BridgeLink:
     """The names of links in the opposite direction. A message that has passed through one of them
     is deleted at the source instead of being sent back.
     """
+    persistent: bool = True
+    """Publish every message as persistent, so that a durable queue stores it. If false, each
+    message keeps its delivery mode, and one with MQTT's QoS 0 is transient.
+    """
     queue_arguments: Mapping[str, Any] | None = None
     """Declare the source queue as durable, with these arguments. Use `x-max-length-bytes` to limit
-    disk usage, and `x-overflow` to choose which messages are discarded. If unset, the queue must
-    exist, unless `declare` or `bindings` creates it.
+    disk usage, and `x-overflow` to choose which messages are discarded. On MiniBroker, you can
+    change these limits later. If the queue differs in any other way, the link fails.
     """
     bindings: Mapping[str, str | Sequence[str]] = field(default_factory=dict)
     """Bindings of the source queue, as a mapping from an exchange name to one binding key or a list
     of keys. The queue and the exchanges are declared as durable if they are missing. A missing
-    exchange is created as a topic exchange.
+    exchange is created as a topic exchange. A binding that you remove here is removed from the
+    queue.
     """
     declare: bool | Sequence[str] | None = None
     """The sides on which to declare missing topology, as durable. `["from"]` declares the source
     queue. `["to"]` declares the target exchange as a topic exchange or, for the default exchange,
     the queues named in `routing_key` or `routing_keys`. `True` means both sides. If unset, neither
-    side is declared, except that `minibroker bridge` declares in `file://` data directories. With
-    `False` (`--no-declare`), the link waits until an application has declared them, unless
-    `bindings` or `queue_arguments` declares the source queue.
+    side is declared, except that `minibroker bridge` declares in a `file://` target. The link waits
+    for anything else that is missing, unless `bindings` or `queue_arguments` describes the source
+    queue.
     """
     confirm_window: int = 1000
     """The maximum number of unconfirmed messages. Set it to 1 to preserve the order even when the

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlencode
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..connection import Connection
-from ..exceptions import ChannelException, NotAllowed, NotFound
+from ..exceptions import ChannelException, NotFound
 from ..settings.options import family_of
 from ..settings.queries import options_for_urls
 from ..transport.base import Connection as TransportConnection
@@ -103,7 +103,7 @@ def reject_self_loop(connection: TransportConnection, link: BridgeLink, side: st
     """Detect a link that forwards into its own source queue under a different URL.
 
     Comparing URLs cannot detect this. With `side="from"`, declare an exclusive marker queue. With
-    `side="to"`, raise `NotAllowed` if the target has that queue.
+    `side="to"`, raise `LinkError` if the target has that queue.
     """
     families = {_family(link._source_connection()), _family(link._target_connection())}
     if not (families <= _BROKERS and _feeds(link)(link)):
@@ -119,6 +119,6 @@ def reject_self_loop(connection: TransportConnection, link: BridgeLink, side: st
     else:
         channel.close()
     if side == "to":
-        raise NotAllowed(
+        raise LinkError(
             f"the target is the source broker, so messages would loop back into {link.queue!r}"
         )

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from itertools import combinations
 from typing import Self
 
+from .declaring import with_shared_bindings
 from .forwarding import Forwarder
 from .health import Health
 from .link import BridgeLink, LinkError
@@ -56,7 +57,7 @@ class Bridge:
         for name in names:
             if names.count(name) > 1:
                 raise LinkError(f"two links are named {name!r}; give each link a unique name")
-        linked = with_opposites(links)
+        linked = with_opposites(with_shared_bindings(links))
         reject_cycles(linked)
         _reject_shared_client_ids(linked)
         self._forwarders = [Forwarder(link) for link in linked]

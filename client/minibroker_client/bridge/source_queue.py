@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from math import inf
-from os import urandom
 from typing import Any
 
 from minibroker.model.queues import Entry
@@ -67,7 +66,7 @@ class SourceQueue:
         if isinstance(delivery, Entry):
             if delivery.expires is not None:
                 self.clock.set(delivery.queue.vhost.now(), now)
-            return entry_info(delivery, urandom)
+            return entry_info(delivery)
         if not isinstance(delivery, BridgeDelivery):
             return None
         sent, offset, epoch, level, expires, queue_ttl = delivery.info

@@ -9,59 +9,38 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import translate
-from hashlib import blake2b
-from typing import Any
+from itertools import count
+from secrets import token_urlsafe
+from typing import Any, Literal
+from zlib import crc32
 
-from minibroker.errors import AMQPError
-from minibroker.model.message import Message
 from minibroker.model.queues.entry_info import EntryInfo
-from minibroker.wire.fields import is_plain
-from minibroker.wire.native import pack, unpack
-from minibroker.wire.properties import FIELDS, STREAM_OFFSET
+from minibroker.wire.properties import FIELDS, PERSISTENT
 
 from ..exceptions import MiniBrokerClientError
+from ..lifecycle.delayed_exchanges import UnknownType
 from ..transport.base import Delivery, PropertyValues, PublishedMessage
+from .extensions import OnlyCopy
 from .link import BridgeLink
+from .locations import mqtt_prefix_of
 
 HOPS_HEADER = "x-minibroker-bridge"
 """The header that lists the names of the links that a message has passed through."""
+CHECK_HEADER = "x-minibroker-check"
+"""The header with the checksum of the message that `HOPS_HEADER` was written for."""
+ORIGINAL_HEADER = "x-minibroker-original"
+"""The header with the routing key and `CC` header of a message that `renewal` has replaced."""
+MQTT_ID_PROPERTY = "amqp-message-id"
+"""The user property for `message_id`. A server that converts MQTT to AMQP makes it a header."""
 _ID_PREFIX = "mbb-"
 """The prefix of the message IDs that a link generates."""
 _FORWARDED_PROPERTIES = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
 """The properties that are copied unchanged. `user_id` is omitted, because the target would compare
 it with the bridge's login.
 """
-_DELIVERY_COUNT_HEADERS = frozenset({"x-acquired-count", "x-delivery-count"})
-"""The headers that a queue updates on each redelivery."""
-DELIVERY_COUNT_WARNING = 10
-"""The delivery count that triggers a warning: half of RabbitMQ 4's default delivery limit."""
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
 """The reasons for not forwarding a message. Each is the name of a `Health` counter."""
-
-
-def message_loss_warning(queue: str, delivery: Delivery) -> str | None:
-    """Return a warning if a consumer's first delivery suggests that messages may be lost.
-
-    AMQP does not report a queue's type, so the headers are the only evidence of a stream, or of a
-    quorum queue with a delivery limit. Returns `None` if there is no such evidence.
-    """
-    try:
-        headers = delivery.message.properties.headers or {}
-    except MiniBrokerClientError:
-        return None
-    if STREAM_OFFSET in headers:
-        return (
-            f"if queue {queue!r} is a stream, messages published while the bridge is not "
-            "consuming are skipped"
-        )
-    returns = headers.get("x-delivery-count")
-    if delivery.redelivered and isinstance(returns, int) and returns >= DELIVERY_COUNT_WARNING:
-        return (
-            f"a message has been requeued {returns} times in queue {queue!r} and may be "
-            "dead-lettered or dropped at the delivery limit (20 by default since RabbitMQ 4)"
-        )
-    return None
 
 
 @dataclass(slots=True, eq=False)
@@ -110,6 +89,12 @@ class OutgoingMessage:
     """Whether this must be the only message in flight, because it has broken a
     connection before.
     """
+    is_only_copy: bool = False
+    """Whether the source would not deliver the message again."""
+    is_delayed: bool | UnknownType = False
+    """Whether RabbitMQ's delayed exchange holds the message, as of the latest attempt."""
+    doubt: Literal["", "sent", "returned"] = ""
+    """Why the message must not be sent again while the exchange's type is unknown."""
 
 
 class Transforms:
@@ -117,11 +102,14 @@ class Transforms:
 
     def __init__(self, link: BridgeLink) -> None:
         self._name = link.name
-        self._queue = link.queue
         self._seen = frozenset({link.name, *link.opposite})
         self._match = dict(link.match_headers)
         self._passes = _name_filter(link.allow_headers, link.deny_headers)
         self._key = key_map(link.routing_key, link.routing_keys)
+        self._source_prefix = mqtt_prefix_of(link._source_connection())
+        self._target_prefix = mqtt_prefix_of(link._target_connection())
+        self._is_persistent = link.persistent and self._target_prefix is None
+        self._epoch, self._numbers = token_urlsafe(16), count(1)
 
     def outgoing(self, delivery: Delivery, info: EntryInfo | None = None) -> OutgoingMessage:
         """Build the message to publish for a delivery.
@@ -135,70 +123,87 @@ class Transforms:
         except MiniBrokerClientError as error:
             text = f"cannot decode the message properties: {error}"
             return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
-        headers = properties.headers or {}
-        hops = headers.get(HOPS_HEADER, ())
-        # an MQTT server turns a one-item list into a string
-        if not isinstance(hops, (list, tuple)):
-            hops = [hops] if isinstance(hops, str) else ()
-        passed = [str(hop) for hop in hops]
+        key, headers = message.routing_key, properties.headers or {}
+        is_copy = ORIGINAL_HEADER in headers
+        if is_copy:
+            key, headers = original_of(message, headers)
+        body, message_id = bytes(message.body), properties.message_id
+        passed = self._hops(key, message_id, headers, body) if HOPS_HEADER in headers else []
         if not self._seen.isdisjoint(passed):
             return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
         if self._match and not self._matches(headers):
             return OutgoingMessage(delivery.tag, "", b"", {}, FILTERED)
-        values = {
-            name: value
-            for name in _FORWARDED_PROPERTIES
-            if (value := getattr(properties, name)) is not None
-        }
-        passes = self._passes
+        values = forwarded_properties(properties)
+        if self._is_persistent:
+            values["delivery_mode"] = PERSISTENT
+        if not message_id:
+            values["message_id"] = message_id = self._generate_id(info)
+        passes, key = self._passes, self._key(key)
         sent = dict(headers) if passes is None else {k: headers[k] for k in filter(passes, headers)}
         sent[HOPS_HEADER] = [*passed, self._name]
+        sent[CHECK_HEADER] = _checksum(self._target_prefix, key, message_id, sent, body)
         values["headers"] = sent
-        body = bytes(message.body)
-        if not properties.message_id:
-            if info is None:
-                seq = getattr(delivery, "seq", None)  # MQTT's packet identifier
-            else:
-                seq = (info.epoch, info.seq) if info.epoch else info.seq
-            values["message_id"] = self._generate_id(seq, message, properties, body)
-        key = self._key(message.routing_key)
-        return OutgoingMessage(delivery.tag, key, body, values, None, delivery.redelivered)
+        outgoing = OutgoingMessage(delivery.tag, key, body, values)
+        outgoing.published = delivery.redelivered or is_copy
+        outgoing.is_only_copy = isinstance(delivery, OnlyCopy)
+        return outgoing
+
+    def _hops(
+        self, key: str, message_id: str | None, headers: Mapping[str, Any], body: bytes
+    ) -> list[str]:
+        """Return the links that a message has passed through, unless it has only their header."""
+        own = _checksum(self._source_prefix, key, message_id, headers, body)
+        if headers.get(CHECK_HEADER, own) != own:
+            return []
+        hops = headers[HOPS_HEADER]
+        if isinstance(hops, str):  # an MQTT server turns a one-item list into a string
+            return [hops]
+        return [str(hop) for hop in hops] if isinstance(hops, (list, tuple)) else []
 
     def _matches(self, headers: Mapping[str, Any]) -> bool:
         return all(
             name in headers and headers[name] == value for name, value in self._match.items()
         )
 
-    def _generate_id(
-        self, seq: object, message: PublishedMessage, properties: PropertyValues, body: bytes
-    ) -> str:
-        """Generate a message ID from the message's contents and its sequence number, if it has one.
-
-        If `seq` is `None`, identical messages get identical IDs.
-        """
-        headers, timestamp = properties.headers, properties.timestamp
-        # Properties from a socket are already decoded.
-        if isinstance(message, Message) and (timestamp or (headers and not is_plain(headers))):
-            headers, timestamp = _as_decoded([headers, timestamp])
-        fields = []
-        if headers:
-            fields = [each for each in headers.items() if each[0] not in _DELIVERY_COUNT_HEADERS]
-            fields.sort(key=str)
-        parts = (
-            self._name, self._queue, seq, message.exchange, message.routing_key, str(timestamp),
-            properties.correlation_id, properties.type, fields,
-        )  # fmt: skip
-        digest = blake2b(repr(parts).encode("utf-8", "surrogatepass"), digest_size=16)
-        digest.update(body)
-        return _ID_PREFIX + digest.hexdigest()
+    def _generate_id(self, info: EntryInfo | None) -> str:
+        """Generate a unique message ID. A redelivery gets the same one if the source can tell."""
+        if info is not None and info.epoch:
+            return f"{_ID_PREFIX}{info.epoch}-{info.seq}"
+        return f"{_ID_PREFIX}{self._epoch}-{next(self._numbers)}"
 
 
-def _as_decoded(value: Any) -> Any:
-    """Return a value as it is read from a socket or a data directory: a tuple as a list, etc."""
-    try:
-        return unpack(pack(value))
-    except AMQPError, TypeError, ValueError:
-        return value
+def forwarded_properties(properties: PropertyValues) -> dict[str, Any]:
+    """Return the properties that a copy of a message has, except for its headers."""
+    return {
+        name: value
+        for name in _FORWARDED_PROPERTIES
+        if (value := getattr(properties, name)) is not None
+    }
+
+
+def original_of(
+    message: PublishedMessage, headers: Mapping[str, Any]
+) -> tuple[str, dict[str, Any]]:
+    """Return the routing key and headers that a message had before `renewal` replaced it."""
+    restored = dict(headers)
+    match restored.pop(ORIGINAL_HEADER, None):
+        case [str(key), extra_keys] if not message.exchange:
+            return key, restored | ({"CC": extra_keys} if extra_keys else {})
+    return message.routing_key, restored
+
+
+def _checksum(
+    mqtt_prefix: str | None, key: str, message_id: object, headers: Mapping[str, Any], body: bytes
+) -> str:
+    """Summarize the facts that routing preserves, and that an answer or a dead letter changes."""
+    if mqtt_prefix:
+        key = f"{mqtt_prefix}.{key}" if key else mqtt_prefix
+    text = f"{key} {message_id or headers.get(MQTT_ID_PROPERTY)}"
+    if "x-death" in headers and mqtt_prefix is None:  # MQTT turns the table into a string
+        match headers["x-death"]:
+            case [{"queue": queue, "count": int(times)}, *_]:
+                text += f" {queue} {times:d}"
+    return f"{crc32(body, crc32(text.encode(errors='replace'))):08x}"
 
 
 def _name_filter(allow: Iterable[str] | None, deny: Iterable[str]) -> Callable[[str], bool] | None:

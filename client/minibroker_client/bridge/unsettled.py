@@ -23,6 +23,8 @@ from .transforms import OutgoingMessage
 _tag = attrgetter("tag")
 MESSAGE_ERRORS = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid, MessageForbidden
 """The errors with which a target closes a channel or connection because of a single message."""
+DOUBTFUL = -1
+"""The key of the retry group whose messages wait until the exchange's type is known."""
 LOSSES_BEFORE_SUSPECT = 3
 SUSPECT_WINDOW = 5.0
 """A connection loss within this many seconds of a publish may have been caused by that message."""
@@ -66,9 +68,19 @@ class UnsettledMessages:
         """Return the number of messages, excluding those that are set aside."""
         return len(self.sent) + len(self.nacked) + len(self.unsent)
 
+    def only_copies(self) -> list[OutgoingMessage]:
+        """Return the messages that the source would not deliver again, in publishing order."""
+        aside = [each for group in self._retry_groups.values() for each in group.messages]
+        everything = *self.nacked, *self.sent, *aside, *self.unsent
+        return [each for each in everything if each.is_only_copy]
+
     def clear(self) -> None:
-        """Discard all state after the source was lost. The source redelivers the messages."""
+        """Discard all state after the source was lost, except for the `only_copies`."""
+        kept = self.only_copies()
         self.__init__(self._in_order)  # type: ignore[misc]  # reset to the initial state
+        for outgoing in kept:
+            outgoing.tag, outgoing.number, outgoing.returned = 0, 0, None
+            self.add(outgoing)
 
     def add(self, outgoing: OutgoingMessage) -> None:
         """Add a newly read message, ahead of any unsent messages with a lower priority."""
@@ -82,9 +94,11 @@ class UnsettledMessages:
             index -= 1
         unsent.insert(index, outgoing)
 
-    def _ordering_key(self, outgoing: OutgoingMessage) -> str:
+    def _ordering_key(self, outgoing: OutgoingMessage) -> str | int:
         """Return the key of the group within which this message must keep its order."""
-        return "" if self._in_order else outgoing.routing_key
+        if self._in_order:
+            return ""
+        return DOUBTFUL if outgoing.doubt else outgoing.routing_key
 
     def settled(self, outgoing: OutgoingMessage) -> None:
         """Account for a settled message that the caller has already removed.
@@ -156,11 +170,15 @@ class UnsettledMessages:
         Messages that were waiting for its retry move to the front of `unsent`.
         """
         if self._retry_groups:
-            aside = self._retry_groups.pop(self._ordering_key(outgoing), None)
-            if aside is not None:
-                self.unsent.extendleft(reversed(aside.messages))
+            self.release_group(outgoing)
         self.settled(outgoing)
         self._ramp_up()
+
+    def release_group(self, outgoing: OutgoingMessage) -> None:
+        """Move the messages that were waiting for a message's retry to the front of `unsent`."""
+        aside = self._retry_groups.pop(self._ordering_key(outgoing), None)
+        if aside is not None:
+            self.unsent.extendleft(reversed(aside.messages))
 
     def reset_sent(self) -> list[OutgoingMessage]:
         """Move the nacked and the sent messages to the front of `unsent`, and return them."""

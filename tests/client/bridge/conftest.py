@@ -23,9 +23,9 @@ MakeLink = Callable[..., BridgeLink]
 class BrokerEnd:
     """A connection to one of a link's brokers, with a confirm channel and a durable queue `q`."""
 
-    def __init__(self, where: Any) -> None:
+    def __init__(self, where: Any, options: dict[str, Any] | None = None) -> None:
         self.where = where
-        self.connection = Connection(where)
+        self.connection = Connection(where, transport_options=options)
         self.raw = self.connection.channel()._usable_transport
         self.raw.call(QueueDeclare("q", durable=True))
         self.raw.call(ConfirmSelect())

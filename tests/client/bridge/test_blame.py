@@ -2,9 +2,10 @@
 
 import pytest
 
-from minibroker_client.bridge.ends import ATTEMPTED, EndFailed
+from minibroker_client.bridge.ends import EndFailed
 from minibroker_client.bridge.extensions import MessageForbidden
 from minibroker_client.bridge.forwarding import Forwarder
+from minibroker_client.bridge.target import ATTEMPTED
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.unsettled import (
     LOSSES_BEFORE_SUSPECT,

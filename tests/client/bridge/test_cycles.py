@@ -121,6 +121,6 @@ def test_a_self_loop_through_another_address_loses_no_messages() -> None:
         raw.wait_for_answers(0, 5)
         circular = BridgeLink(name="up", source=broker, queue="q", target=server.url, exchange="")
         with Bridge(circular) as bridge:
-            wait_until(lambda: bridge.health()["up"].state == "retrying")
+            wait_until(lambda: bridge.health()["up"].state == "failed")
             assert "would loop back into 'q'" in str(bridge.health()["up"].last_error)
         assert raw.call(QueueDeclare("q", passive=True)).message_count == 2

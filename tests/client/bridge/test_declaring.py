@@ -66,11 +66,16 @@ def test_the_target_exchange_is_declared_unless_it_exists(far: BrokerEnd, link: 
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
 
-@pytest.mark.parametrize(("queue", "warnings"), [("qq", 1), ("q", 0)])
-def test_creating_the_source_queue_logs_a_warning(link, caplog, queue, warnings):
-    with Bridge(link(queue=queue, declare=True)) as bridge:
-        wait_until(lambda: bridge.health()["up"].lag == 0)
-    assert caplog.text.count(f"the source queue {queue!r} did not exist") == warnings
+@pytest.mark.parametrize("query", ["", "?shared=true"])
+@pytest.mark.parametrize("is_mount_point", [False, True])
+def test_a_source_directory_is_not_created(link, tmp_path, query, is_mount_point):
+    directory = tmp_path / "spoool"
+    if is_mount_point:
+        directory.mkdir()
+    with Bridge(with_directory_defaults(link(source=f"file://{directory}{query}"))) as bridge:
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
+    assert "spoool is not a data directory yet" in bridge.health()["up"].last_error
+    assert list(tmp_path.rglob("*")) == [directory] * is_mount_point
 
 
 def test_nothing_is_declared_by_default(far: BrokerEnd, link: MakeLink) -> None:
@@ -79,15 +84,10 @@ def test_nothing_is_declared_by_default(far: BrokerEnd, link: MakeLink) -> None:
         assert "no exchange 'none'" in str(bridge.health()["up"].last_error)
 
 
-def test_a_dedicated_process_declares_in_data_directories(tmp_path: Path, link: MakeLink) -> None:
-    up = link(source=f"file://{tmp_path}/spool", target="amqp://127.0.0.1:1/")
-    assert (sides_to_declare(up), sides_to_declare(with_directory_defaults(up))) == ((), ("from",))
-    assert (
-        sides_to_declare(
-            with_directory_defaults(link(source=f"file://{tmp_path}/spool", declare=False))
-        )
-        == ()
-    )
+def test_a_dedicated_process_declares_only_in_a_target_directory(tmp_path, link):
+    ends = {"source": f"file://{tmp_path}/spool", "target": f"file://{tmp_path}/central"}
+    assert sides_to_declare(with_directory_defaults(link(**ends))) == ("to",)
+    assert sides_to_declare(with_directory_defaults(link(**ends, declare=False))) == ()
     assert sides_to_declare(link(declare=True)) == ("from", "to")
 
 

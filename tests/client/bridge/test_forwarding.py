@@ -457,33 +457,6 @@ def test_an_unexpected_exception_is_reported_as_a_failure(
     assert (health.state, health.last_error) == ("failed", "ZeroDivisionError: a bug")
 
 
-@pytest.mark.integration
-def test_a_stream_source_logs_a_warning(
-    near: BrokerEnd, far: BrokerEnd, link: MakeLink, caplog
-) -> None:
-    near.raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
-    with running(link(queue="s", routing_key="q")):
-        wait_until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
-        for count in (1, 2):
-            near.publish(b"x", key="s")
-            wait_until(lambda count=count: far.count() == count)
-    assert caplog.text.count("if queue 's' is a stream") == 1
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize(("returns", "warnings"), [(9, 0), (10, 1)])
-def test_a_high_delivery_count_logs_a_warning(
-    near: BrokerEnd, far: BrokerEnd, link: MakeLink, caplog, returns: int, warnings: int
-) -> None:
-    near.raw.call(QueueDeclare("counted", durable=True, arguments={"x-queue-type": "quorum"}))
-    near.publish(b"x", key="counted")
-    for _ in range(returns):
-        near.raw.reject(near.raw.get("counted").delivery.tag)
-    with running(link(queue="counted", routing_key="q")):
-        wait_until(far.count)
-    assert caplog.text.count(f"has been requeued {returns} times") == warnings
-
-
 @pytest.mark.parametrize("unfit", ["drop", "dead-letter"])
 def test_a_missing_topic_permission_is_never_unfit(near, far, link, scheme, unfit):
     for end in (near, far):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -11,6 +12,7 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import FIELDS, Properties
 from minibroker_client.bridge.link import BridgeLink
 from minibroker_client.bridge.transforms import (
+    CHECK_HEADER,
     FILTERED,
     HOPS_HEADER,
     LOOPED,
@@ -33,19 +35,11 @@ class FakeDelivery:
     consumer: None = None
 
 
-@dataclass
-class SequencedDelivery(FakeDelivery):
-    seq: int = 0
-
-
-def outgoing(
-    key: str = "k", body: bytes = b"b", seq: int | None = None, **values: Any
-) -> OutgoingMessage:
+def outgoing(key: str = "k", body: bytes = b"b", **values: Any) -> OutgoingMessage:
     """Return a transformed message. `values` holds both message properties and link settings."""
     properties = {name: values.pop(name) for name in FIELDS if name in values}
     message = Message("x", key, Properties(**properties), body)
-    delivery = FakeDelivery(message) if seq is None else SequencedDelivery(message, seq=seq)
-    return Transforms(BridgeLink(**DEFAULTS, **values)).outgoing(delivery)
+    return Transforms(BridgeLink(**DEFAULTS | values)).outgoing(FakeDelivery(message))
 
 
 def test_a_message_keeps_its_routing_key_body_and_properties() -> None:
@@ -55,7 +49,7 @@ def test_a_message_keeps_its_routing_key_body_and_properties() -> None:
     assert (transformed.routing_key, transformed.body) == ("k", b"b")
     assert transformed.values == {
         "content_type": "a/b", "priority": 3, "message_id": "m", "expiration": "9", "app_id": "a",
-        "headers": {HOPS_HEADER: ["up"]},
+        "delivery_mode": 2, "headers": {HOPS_HEADER: ["up"], CHECK_HEADER: ANY},
     }  # fmt: skip
 
 
@@ -64,10 +58,8 @@ def test_user_id_is_not_forwarded() -> None:
 
 
 def test_the_hops_header_lists_the_links_in_order() -> None:
-    assert outgoing(headers={HOPS_HEADER: ["first"]}).values["headers"] == {
-        HOPS_HEADER: ["first", "up"]
-    }
-    assert outgoing(headers={HOPS_HEADER: 7}).values["headers"] == {HOPS_HEADER: ["up"]}
+    for given, hops in (["first"], ["first", "up"]), (7, ["up"]):
+        assert outgoing(headers={HOPS_HEADER: given}).values["headers"][HOPS_HEADER] == hops
 
 
 @pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",), "down"])
@@ -98,7 +90,7 @@ def test_headers_are_filtered_by_the_allow_and_deny_lists(
     settings: dict[str, Any], left: list[str]
 ) -> None:
     transformed = outgoing(headers={"a": 1, "b": 2, "x-1": 3}, **settings)
-    assert set(transformed.values["headers"]) == {*left, HOPS_HEADER}
+    assert set(transformed.values["headers"]) == {*left, HOPS_HEADER, CHECK_HEADER}
 
 
 def test_a_fixed_routing_key_takes_precedence() -> None:
@@ -133,31 +125,48 @@ def test_patterns_match_as_in_a_topic_exchange(pattern: str, yes: list[str], no:
     assert [key for key in no if topic_pattern(pattern).fullmatch(f".{key}")] == []
 
 
-def test_a_message_without_an_id_gets_a_stable_one() -> None:
-    one, again = outgoing(seq=7), outgoing(seq=7)
-    assert one.values["message_id"].startswith("mbb-")
-    assert one.values["message_id"] == again.values["message_id"]
+def test_identical_messages_get_different_ids_from_a_source_that_cannot_tell_them_apart() -> None:
+    delivery = FakeDelivery(Message("x", "k", Properties(), b"b"))
+    runs = [Transforms(BridgeLink(**DEFAULTS)) for _ in range(2)]
+    assert len({run.outgoing(delivery).values["message_id"] for run in runs * 2}) == 4
 
 
-def test_identical_messages_with_sequence_numbers_get_different_ids() -> None:
-    assert outgoing(seq=7).values["message_id"] != outgoing(seq=8).values["message_id"]
+DEATH = {"queue": "work", "reason": "rejected", "count": 1}
 
 
-def test_the_delivery_count_does_not_change_the_id() -> None:
-    again = outgoing(headers={"a": 1, "x-delivery-count": 1, "x-acquired-count": 2})
-    assert again.values["message_id"] == outgoing(headers={"a": 1}).values["message_id"]
+@pytest.mark.parametrize(
+    ("change", "more_headers", "is_loop"),
+    [
+        ({}, {}, True),
+        ({}, {"x-delivery-count": 2, "timestamp_in_ms": 7}, True),
+        ({"message_id": None}, {"amqp-message-id": "m"}, True),
+        ({"message_id": None}, {}, False),
+        ({"message_id": "answer"}, {}, False),
+        ({"body": b"answer"}, {}, False),
+        ({"key": "k.dead"}, {}, False),
+        ({}, {"x-death": [DEATH | {"count": 2}]}, False),
+        ({}, {"x-death": [DEATH | {"queue": "other"}, DEATH]}, False),
+    ],
+)
+def test_only_the_forwarded_message_itself_is_a_loop(change, more_headers, is_loop):
+    sent = outgoing(message_id="m", headers={"x-death": [DEATH]})
+    values = {"message_id": "m", "headers": sent.values["headers"] | more_headers} | change
+    back = outgoing(name="down", opposite=["up"], **values)
+    assert back.skipped == (LOOPED if is_loop else None)
+    assert is_loop or back.values["headers"][HOPS_HEADER] == ["down"]
 
 
-def test_without_a_sequence_number_the_id_depends_on_the_contents() -> None:
-    ids = {
-        outgoing().values["message_id"],
-        outgoing(body=b"c").values["message_id"],
-        outgoing("other").values["message_id"],
-        outgoing(headers={"a": 1}).values["message_id"],
-        outgoing(correlation_id="c").values["message_id"],
-    }
-    assert len(ids) == 5
-    assert outgoing().values["message_id"] in ids
+@pytest.mark.parametrize(
+    ("target", "source", "key"),
+    [
+        ("mqtt://h/?prefix=site/7", "mqtt://h/?prefix=site", "7.k"),
+        ("mqtt://h/?prefix=site/7", "amqp://h/", "site.7.k"),
+    ],
+)
+def test_a_loop_is_found_under_another_mqtt_prefix(target, source, key):
+    sent = outgoing(target=target, exchange="", message_id="m")
+    back = outgoing(key, source=source, name="down", opposite=["up"], **sent.values)
+    assert back.skipped == LOOPED
 
 
 def test_a_redelivered_message_counts_as_published_before() -> None:

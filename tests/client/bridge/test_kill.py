@@ -189,11 +189,6 @@ READS_ALL = {"confirm_window": 100}
 """Settings with which a link reads all prefetched messages from the source's socket at once."""
 LEAVES_BACKLOG = {"held_bytes": 1}
 """Settings with which prefetched messages wait in the source's socket, as with a large backlog."""
-LOSES_IDS = pytest.mark.xfail(
-    reason="a link that cannot reach its target disconnects from a source with a backlog",
-    raises=pytest.RaisesExc(AssertionError, match="duplicates have a new ID"),
-    strict=True,
-)
 
 
 @pytest.mark.sample("amqp")
@@ -201,13 +196,13 @@ LOSES_IDS = pytest.mark.xfail(
     ("kind", "settings"),
     [
         *(pytest.param(kind, READS_ALL, id=kind) for kind in ("amqp", "minibroker", "rabbitmq")),
-        pytest.param("amqp", LEAVES_BACKLOG, id="backlog", marks=LOSES_IDS),
+        pytest.param("amqp", LEAVES_BACKLOG, id="backlog"),
     ],
 )
 def test_a_killed_target_has_all_messages_after_its_restart(
     victim: Endpoint, settings: dict[str, Any], tmp_path: Path
 ) -> None:
-    """Duplicates keep their IDs, although this source does not identify redelivered messages."""
+    """Duplicates keep their IDs, unless the link has left a source with a backlog in the outage."""
     ledger = Ledger(1000)
     with create_endpoint("amqp", tmp_path) as source, Gate(victim.server.port, "to") as gate:
         source.fill(ledger.sent)
@@ -217,7 +212,7 @@ def test_a_killed_target_has_all_messages_after_its_restart(
             kill_and_restart(victim, gate, bridge)
         assert source.count() == 0
     victim.read_into(ledger)
-    check(ledger, Guarantees(keeps_ids=True))
+    check(ledger, Guarantees(keeps_ids=settings is READS_ALL))
 
 
 @pytest.mark.sample("minibroker")

@@ -18,8 +18,8 @@ from minibroker.testing import TestBroker
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge
-from minibroker_client.bridge.ends import TargetEnd
 from minibroker_client.bridge.forwarding import Forwarder
+from minibroker_client.bridge.target import TargetEnd
 from minibroker_client.bridge.transforms import OutgoingMessage
 
 from ...support.proxy import Proxy
@@ -323,7 +323,7 @@ def test_a_hanging_call_does_not_block_stopping(
         begun.set()
         returns.wait()
 
-    monkeypatch.setattr("minibroker_client.bridge.ends.TargetEnd.publish", publish)
+    monkeypatch.setattr("minibroker_client.bridge.target.TargetEnd.publish", publish)
     near.publish(b"1", b"2")
     bridge = Bridge(link())
     bridge.start()

@@ -7,8 +7,9 @@ three arrive together with the failure. Every later publish is confirmed.
 import pytest
 
 from minibroker.wire.amqp.spec import QueueBind, QueueDeclare, QueueUnbind
-from minibroker_client.bridge.ends import EndFailed, TargetEnd
+from minibroker_client.bridge.ends import EndFailed
 from minibroker_client.bridge.forwarding import Forwarder
+from minibroker_client.bridge.target import TargetEnd
 from minibroker_client.exceptions import ConnectionForced
 from minibroker_client.transport.publishes import PublishTracker
 

@@ -10,14 +10,9 @@ from hypothesis import strategies as st
 
 from minibroker.model.flow_control import MEMORY
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDelete
-from minibroker_client.bridge.ends import (
-    AckTracker,
-    EndFailed,
-    SourceEnd,
-    TargetBusy,
-    TargetEnd,
-    UnfitMessage,
-)
+from minibroker_client.bridge.ends import EndFailed, LinkFailed
+from minibroker_client.bridge.source import AckTracker, SourceEnd
+from minibroker_client.bridge.target import TargetBusy, TargetEnd, UnfitMessage
 from minibroker_client.bridge.transforms import OutgoingMessage
 
 from ...support.waiting import wait_until
@@ -173,8 +168,9 @@ def test_a_target_without_its_exchange_fails(link: MakeLink) -> None:
 
 
 def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) -> None:
-    bridge_link = link(source=f"file://{tmp_path}/d", source_options={"fsync": "sometimes"})
-    with pytest.raises(EndFailed, match="sometimes"):
+    options = {"fsync": "sometimes"}
+    bridge_link = link(source=f"file://{tmp_path}/d", source_options=options, declare=True)
+    with pytest.raises(LinkFailed, match="sometimes"):
         SourceEnd(bridge_link).open()
 
 

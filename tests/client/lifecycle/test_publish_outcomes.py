@@ -1,12 +1,17 @@
 """The outbox, the bridge and replay agree on the outcome of a delayed message."""
 
+import asyncio
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+
 import pytest
 
 from minibroker import Broker
 from minibroker.admin.replay_target import Targets
 from minibroker.wire.properties import Properties
-from minibroker_client import Connection
+from minibroker_client import Connection, aio
 from minibroker_client.bridge import Bridge, BridgeLink
+from minibroker_client.exceptions import AccessRefused
 
 from ...admin.test_replayed_messages import topology
 from ...cli.traces import exchange as declared_exchange
@@ -20,8 +25,6 @@ HOUR = 3_600_000
 def through_outbox(url, exchange, headers, directory):
     """Send one message with the key `nowhere`, and return whether it was reported as unroutable."""
     with Connection(url, transport_options={"buffer": {"directory": directory}}) as connection:
-        if exchange == "plain":
-            connection.channel().declare_exchange(exchange, "direct")
         connection.Producer(exchange=exchange).publish(
             1, "nowhere", mandatory=False, headers=headers
         )
@@ -89,14 +92,128 @@ def test_a_bridge_recognizes_an_ordinary_exchange_of_a_real_server(exchange):
     assert through_bridge(shared_server("rabbitmq").url, exchange, {"x-delay": HOUR}, None)
 
 
-def test_a_bridge_that_may_not_check_the_exchange_warns_and_forwards_once(monkeypatch, caplog):
+@pytest.fixture
+def plugin(monkeypatch):
+    """Yield a server that returns delayed messages as RabbitMQ does, and forbids declarations."""
     monkeypatch.setattr("minibroker.model.channel.publishing.HELD", object())
+    monkeypatch.setattr("minibroker_client.lifecycle.delayed_exchanges.RETRY_INTERVAL", 0.02)
+    monkeypatch.setattr("minibroker_client.outbox.refusals.RETRY_INTERVAL", 0.02)
     with Broker() as broker, broker.listen(port=0) as server:
-        arguments = {"x-delayed-type": "topic"}
-        broker.connect().channel().declare_exchange(
-            "later", "x-delayed-message", arguments=arguments
-        )
+        channel = broker.connect().channel()
+        arguments = {"x-delayed-type": "direct"}
+        channel.declare_exchange("later", "x-delayed-message", arguments=arguments)
+        channel.declare_exchange("plain", "direct")
+        channel.declare_queue("q")
+        for exchange in "later", "plain":
+            channel.bind_queue("q", exchange, "bound")
         broker.add_user("guest", password="guest")
-        broker.set_permissions("guest", "/", configure="", write=".*", read="")
-        assert not through_bridge(server.url, "later", {"x-delay": HOUR}, None)
-    assert caplog.text.count("without the configure permission") == 1
+        broker.set_permissions("guest", "/", configure="", write=".*", read=".*")
+        yield SimpleNamespace(broker=broker, url=server.url, channel=channel)
+
+
+@contextmanager
+def link_sender(url, exchange, directory):
+    """Yield functions that send a message, and that list the reasons of the waiting ones."""
+    source = f"file://{directory}"
+    link = BridgeLink(
+        name="up", source=source, queue="out", target=url, exchange=exchange, interval_max=0.02,
+        bindings={"amq.topic": "#"}, lag_interval=0.01,
+    )  # fmt: skip
+    with Connection(source) as connection, Bridge(link) as bridge:
+        wait_until(lambda: bridge.health()["up"].lag is not None)
+        yield (
+            lambda key, headers: connection.Producer().publish(
+                1, key, exchange="amq.topic", headers=headers
+            ),
+            lambda: [(health := bridge.health()["up"]).last_error] * health.aside,
+        )
+
+
+@contextmanager
+def outbox_sender(url, exchange, directory):
+    with Connection(url, transport_options={"buffer": {"directory": directory}}) as connection:
+
+        def waiting():
+            with suppress(AccessRefused):
+                connection.wait_for_confirms(TIMEOUT)
+            return [each.reason for each in connection.buffer.refused]
+
+        publish = connection.Producer(exchange=exchange).publish
+        connection.connect()
+        yield lambda key, headers: publish(1, key, mandatory=False, headers=headers), waiting
+
+
+@contextmanager
+def asyncio_sender(url, exchange, directory):
+    options = {"buffer": {"directory": directory}}
+    with asyncio.Runner() as runner:
+
+        async def connect():
+            connection = await aio.connect(url, transport_options=options)
+            return connection, await connection.channel()
+
+        def send(key, headers):
+            runner.run(channel.publish(exchange, key, b"1", {"headers": headers}))
+
+        def waiting():
+            with suppress(AccessRefused):
+                runner.run(connection.wait_for_confirms(timeout=TIMEOUT))
+            return [each.reason for each in connection.buffer.refused]
+
+        connection, channel = runner.run(connect())
+        try:
+            yield send, waiting
+        finally:
+            runner.run(connection.close())
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("exchange", ["later", "plain"])
+@pytest.mark.parametrize("sender", [link_sender, outbox_sender, asyncio_sender])
+def test_a_returned_message_is_held_until_the_exchange_may_be_checked(
+    plugin, sender, exchange, tmp_path
+):
+    at_broker = plugin.broker.vhosts["/"].exchanges[exchange]
+
+    def hold(waiting):
+        wait_until(lambda: len(waiting()) == 2)
+        assert f"grant the configure permission on exchange {exchange!r}" in waiting()[0]
+
+    with sender(plugin.url, exchange, tmp_path) as (send, waiting):
+        for _ in range(2):
+            send("unbound", {"x-delay": HOUR})
+        hold(waiting)
+        send("bound", {})
+        wait_until(lambda: waiting() and plugin.channel.get("q", no_ack=True))
+        assert at_broker.published == 3
+        plugin.channel.bind_queue("q", exchange, "unbound")
+        plugin.broker.set_permissions("guest", "/", configure=".*", write=".*", read=".*")
+        wait_until(lambda: not waiting())
+    assert at_broker.published == (3 if exchange == "later" else 5)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("sender", [link_sender, outbox_sender, asyncio_sender])
+def test_a_held_message_is_not_sent_again_after_a_restart(plugin, sender, tmp_path):
+    for is_first_run in True, False:
+        with sender(plugin.url, "later", tmp_path) as (send, waiting):
+            if is_first_run:
+                send("bound", {"x-delay": HOUR})
+            wait_until(waiting)
+    assert plugin.broker.vhosts["/"].exchanges["later"].published == 1
+
+
+def test_an_outbox_follows_its_own_bindings_to_a_delayed_exchange(plugin, tmp_path):
+    plugin.broker.set_permissions("guest", "/", configure=".*", write=".*", read=".*")
+    with Connection(
+        plugin.url, transport_options={"buffer": {"directory": tmp_path}}
+    ) as connection:
+        channel, arguments = connection.channel(), {"x-delayed-type": "direct"}
+        channel.declare_exchange("later", "x-delayed-message", arguments=arguments)
+        for name in "front", "elsewhere":
+            channel.declare_exchange(name, "fanout")
+        channel.bind_exchange("later", "front")
+        for name in "front", "elsewhere":
+            connection.Producer().publish(1, exchange=name, headers={"x-delay": HOUR})
+        connection.wait_for_confirms(TIMEOUT)
+        assert [each.exchange for each in connection.buffer.refused] == ["elsewhere"]

@@ -213,7 +213,7 @@ def test_a_slow_link_may_take_longer_than_the_timeout(link):
 @pytest.mark.integration
 @plain
 def test_the_bridge_waits_for_a_link_that_pauses(link, monkeypatch):
-    monkeypatch.setattr("minibroker_client.bridge.ends.BLOCKED_TIMEOUT", 0.01)
+    monkeypatch.setattr("minibroker_client.bridge.target.BLOCKED_TIMEOUT", 0.01)
     with Broker() as broker:
         near = BrokerEnd(broker)
         settings = BridgeLink(name="up", source=broker, queue="q", target=link.address, exchange="")

@@ -10,7 +10,7 @@ from minibroker.wire import mqtt
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.mqtt import MQTT5, MQTTError, Reader
 from minibroker_client.bridge.mqtt import client, conversion
-from minibroker_client.bridge.mqtt.adapter import MqttChannel
+from minibroker_client.bridge.mqtt.adapter import MqttChannel, ServerNotes
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.exceptions import MiniBrokerClientError
 from minibroker_client.settings.parameters import Parameters
@@ -146,7 +146,7 @@ def bridge(data):
         server.sendall(framed(data))
         server.shutdown(socket.SHUT_WR)
         with suppress(MiniBrokerClientError), closing(client.MqttClient(address, settings)) as wire:
-            channel = MqttChannel(wire, settings, None)
+            channel = MqttChannel(wire, settings, ServerNotes(), None)
             with suppress(MiniBrokerClientError):
                 channel.consume("a/#", forward)
             channel.dispatch()

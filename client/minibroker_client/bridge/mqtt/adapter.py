@@ -6,7 +6,6 @@ Any other channel operation raises `NotSupported`, naming the operation.
 from __future__ import annotations
 
 import logging
-import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -23,6 +22,7 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...network.dialling import masked_url
 from ...transport.base import Address, Capabilities, ConnectionExtras, Listener, answer_to, name_of
+from ..extensions import OnlyCopy
 from ..link import NOTES_OPTION
 from .client import PORT, ConnectUnanswered, MqttClient, UnsupportedProtocolVersion
 from .conversion import is_retained, key_of, to_amqp, to_mqtt, topic_matcher, topic_of
@@ -42,11 +42,30 @@ class Delivery:
     tag: int
     redelivered: bool
     message: Message
-    seq: object
-    """Distinguishes identical messages when a message ID is generated. This is the packet
-    identifier, which is unchanged on redelivery, or a random value for a QoS 0 message.
-    """
     consumer: None = None
+
+
+class Qos0Delivery(Delivery, OnlyCopy):
+    """A message that the server has sent with QoS 0."""
+
+    __slots__ = ()
+
+
+@dataclass(slots=True)
+class ServerNotes:
+    """Information about one server that is kept across reconnects."""
+
+    warnings: set[str] = field(default_factory=set)
+    unanswered: int = 0
+    has_mqtt5: bool = False
+    """Whether the server has accepted MQTT 5. A full server also closes without a reply."""
+    mqtt3_only: bool = False
+    """Whether the server supports only MQTT 3.1.1."""
+    warned_of_discarding: bool = False
+    had_session: bool = False
+    """Whether an earlier connection created a session, which the server should still have."""
+    lacks_subscription: bool = False
+    """Whether this process has created the session, and no SUBSCRIBE has succeeded since."""
 
 
 def _unsupported_method(name: str) -> Callable[..., NoReturn]:
@@ -73,8 +92,11 @@ class MqttChannel:
     requeue_unseen = _unsupported_method("requeue_unseen")
     wait_for_confirms = _unsupported_method("wait_for_confirms")
 
-    def __init__(self, client: MqttClient, settings: Settings, timeout: float | None) -> None:
+    def __init__(
+        self, client: MqttClient, settings: Settings, notes: ServerNotes, timeout: float | None
+    ) -> None:
         self._client = client
+        self._notes = notes
         self._settings = settings
         self._timeout = timeout
         self._callback: Callable[[Any], None] | None = None
@@ -85,6 +107,11 @@ class MqttChannel:
         self._may_be_stale = settings.subscription_id and client.session_present
         self._matches = topic_matcher(settings.topic_filter)
         self._has_caught_up = self._warned_of_stale = False
+        # MQTT 3.1.1 sends the retained messages for every SUBSCRIBE, not only for the first.
+        is_resumed = client.session_present and not notes.lacks_subscription
+        self._repeats_retained = is_resumed and not client.is_mqtt5
+        self._has_unfinished_retained = False
+        self._retained_topics: set[str] = set()
 
     @property
     def closed(self) -> bool:
@@ -126,6 +153,7 @@ class MqttChannel:
         """Subscribe to the link's topic filter and pass each message to `callback`."""
         self._callback = callback
         self._client.subscribe(self._settings.topic_filter, self._timeout)
+        self._notes.lacks_subscription = False
         self.dispatch()
         return "mqtt"
 
@@ -138,6 +166,8 @@ class MqttChannel:
             message = messages.popleft()
             if self._may_be_stale and self._is_stale(message):
                 self._discard_stale(message)
+            elif self._repeats_retained and message.retain and self._is_repeated(message):
+                self._discard(message)
             else:
                 callback(self._delivery(message))
 
@@ -150,6 +180,17 @@ class MqttChannel:
             return False
         return (self._has_caught_up and bool(subscriptions)) or not self._matches(message.topic)
 
+    def _is_repeated(self, message: Publish) -> bool:
+        """Return whether an earlier connection has forwarded a retained message.
+
+        A redelivered one shows that it has not finished, so each topic is then forwarded once.
+        """
+        self._has_unfinished_retained |= message.dup
+        if not self._has_unfinished_retained or message.topic in self._retained_topics:
+            return True
+        self._retained_topics.add(message.topic)
+        return False
+
     def _discard_stale(self, message: Publish) -> None:
         if not self._warned_of_stale:
             self._warned_of_stale = True
@@ -158,6 +199,9 @@ class MqttChannel:
                 "Use a new client_id to start a session without that subscription",
                 self._client.where, message.topic,
             )  # fmt: skip
+        self._discard(message)
+
+    def _discard(self, message: Publish) -> None:
         if self._unacked:  # the ack must follow that of the previous delivery
             self._unacked.append((self.highest_tag, message.identifier))
         elif message.identifier:
@@ -170,8 +214,7 @@ class MqttChannel:
         prefix = self._settings.prefix
         values = to_amqp(message.properties, number > 0, message.retain, prefix)
         carried = Message("", key_of(message.topic, prefix), values, message.body)
-        seq = ("mqtt", number) if number else secrets.token_hex(8)
-        return Delivery(self.highest_tag, message.dup, carried, seq)
+        return (Delivery if number else Qos0Delivery)(self.highest_tag, message.dup, carried)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack the delivery and all earlier ones, regardless of `multiple`. MQTT acks in order."""
@@ -229,21 +272,6 @@ class MqttChannel:
             self._client.pump(left)
 
 
-@dataclass(slots=True)
-class ServerNotes:
-    """Information about one server that is kept across reconnects."""
-
-    warnings: set[str] = field(default_factory=set)
-    unanswered: int = 0
-    has_mqtt5: bool = False
-    """Whether the server has accepted MQTT 5. A full server also closes without a reply."""
-    mqtt3_only: bool = False
-    """Whether the server supports only MQTT 3.1.1."""
-    warned_of_discarding: bool = False
-    had_session: bool = False
-    """Whether an earlier connection created a session, which the server should still have."""
-
-
 class MqttConnection(ConnectionExtras):
     """The MQTT connection of a link's source or target. Not thread-safe, except for `abort`."""
 
@@ -254,7 +282,8 @@ class MqttConnection(ConnectionExtras):
         self._notes = notes.setdefault(self._where, ServerNotes())
         self._settings = settings
         self._client = self._connect(address)
-        self._channel = MqttChannel(self._client, settings, address.connect_timeout)
+        self._notes.lacks_subscription |= not self._client.session_present
+        self._channel = MqttChannel(self._client, settings, self._notes, address.connect_timeout)
         for text in limit_warnings(settings, self._client.limits):
             self._warn_once(text)
         if settings.side == "from":

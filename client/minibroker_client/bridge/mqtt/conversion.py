@@ -23,11 +23,12 @@ from minibroker.common.unix_time import utc_datetime
 from minibroker.model.arguments import MAX_EXPIRY
 from minibroker.wire.properties import Properties
 
-from ..transforms import HOPS_HEADER
+from ..locations import SWAP_SEPARATORS
+from ..transforms import HOPS_HEADER, MQTT_ID_PROPERTY
 
 USER_PROPERTY_NAMES = {
     "content_encoding": "amqp-content-encoding", "delivery_mode": "amqp-delivery-mode",
-    "priority": "amqp-priority", "message_id": "amqp-message-id", "timestamp": "amqp-timestamp",
+    "priority": "amqp-priority", "message_id": MQTT_ID_PROPERTY, "timestamp": "amqp-timestamp",
     "type": "amqp-type", "app_id": "amqp-app-id",
 }  # fmt: skip
 """The user property name for each AMQP property that has no MQTT field."""
@@ -46,7 +47,6 @@ _NUMBERS = {"delivery_mode", "priority", "timestamp"}
 MAX_DIGITS = 20
 """The length of the longest number that a property can hold."""
 TRANSIENT, PERSISTENT = 1, 2
-_SWAPPED = str.maketrans("./", "/.")
 SHARED = "$share/"
 _UNSAFE = re.compile(
     "[\x01-\x1f\x7f-\x9f\ufdd0-\ufdef"
@@ -242,7 +242,7 @@ def is_safe(text: str) -> bool:
 
 def topic_of(key: str, prefix: str = "") -> str:
     """Convert a routing key to a topic under `prefix`. Raises `ValueError` if it is invalid."""
-    topic = key.translate(_SWAPPED)
+    topic = key.translate(SWAP_SEPARATORS)
     if prefix:
         topic = f"{prefix}/{topic}" if topic else prefix
     _check_topic(topic, f"routing key {key!r}")
@@ -256,7 +256,7 @@ def key_of(topic: str, prefix: str = "") -> str:
     """Convert a topic to a routing key, removing `prefix` if the topic is under it."""
     if prefix and topic == prefix:
         return ""
-    return topic.removeprefix(f"{prefix}/" if prefix else "").translate(_SWAPPED)
+    return topic.removeprefix(f"{prefix}/" if prefix else "").translate(SWAP_SEPARATORS)
 
 
 def filter_of(queue: str, prefix: str = "") -> str:

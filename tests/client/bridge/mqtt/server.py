@@ -156,9 +156,13 @@ class MqttServer:
             return False
         code = self.puback_codes.get(topic, 0)
         if not code:
-            end = at + 1 + body[at] if version == MQTT_5 else at  # assumes a one-byte length
+            start, end = at, at
+            if version == MQTT_5:  # assumes a length of at most two bytes
+                is_long = body[at] >> 7
+                start = at + 1 + is_long
+                end = start + (body[at] & 0x7F) + (body[at + 1] << 7 if is_long else 0)
             self.received.append(
-                ReceivedPublish(topic, body[end:], bool(first & 1), size, body[at + 1 : end])
+                ReceivedPublish(topic, body[end:], bool(first & 1), size, body[start:end])
             )
         answer = _encode_packet(PUBACK, number + (bytes([code, 0]) if version == MQTT_5 else b""))
         client.sendall(answer * self.acks)

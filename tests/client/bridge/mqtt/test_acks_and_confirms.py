@@ -12,7 +12,7 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.mqtt import Publish
 from minibroker_client import exceptions
-from minibroker_client.bridge.mqtt.adapter import MqttChannel
+from minibroker_client.bridge.mqtt.adapter import MqttChannel, ServerNotes
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.publishes import MAX_REASONS
@@ -29,6 +29,7 @@ class FakeClient:
     closed = False
     publish_tracker = None
     session_present = True
+    is_mqtt5 = False
 
     def __init__(self) -> None:
         self.messages: deque[Any] = deque()
@@ -50,7 +51,9 @@ def message(identifier: int) -> Publish:
 
 def source() -> tuple[MqttChannel, FakeClient, list[Any]]:
     client: Any = FakeClient()
-    channel = MqttChannel(client, Settings(side="from", client_id="c", topic_filter="a/#"), None)
+    channel = MqttChannel(
+        client, Settings(side="from", client_id="c", topic_filter="a/#"), ServerNotes(), None
+    )
     inbox: list[Any] = []
     client.messages.append(message(7))  # a message can arrive before SUBACK
     channel.consume("a/#", inbox.append)
@@ -61,7 +64,7 @@ def source() -> tuple[MqttChannel, FakeClient, list[Any]]:
 def target(server: MqttServer, **settings: Any) -> Iterator[MqttChannel]:
     target_settings = Settings(side="to", client_id="", **settings)
     with server, closing(MqttClient(address(server.url), target_settings)) as client:
-        yield MqttChannel(client, target_settings, None)
+        yield MqttChannel(client, target_settings, ServerNotes(), None)
 
 
 def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
@@ -79,7 +82,7 @@ def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
 def test_a_message_for_an_earlier_filter_is_acked_in_arrival_order() -> None:
     client: Any = FakeClient()
     settings = Settings(side="from", client_id="c", topic_filter="a/#", subscription_id=1)
-    channel = MqttChannel(client, settings, None)
+    channel = MqttChannel(client, settings, ServerNotes(), None)
     first, last = (Publish("old", b"x", 1, False, identifier) for identifier in (6, 8))
     client.messages.extend([first, message(7), last])
     channel.consume("a/#", lambda _: None)
@@ -88,13 +91,31 @@ def test_a_message_for_an_earlier_filter_is_acked_in_arrival_order() -> None:
     assert client.calls[2:] == [("ack", 7), ("ack", 8)]
 
 
-def test_the_packet_identifier_distinguishes_identical_messages() -> None:
-    channel, client, inbox = source()
-    client.messages.extend([message(7), message(8), message(0), message(0)])
-    channel.dispatch()
-    first, again, other, *lost = [each.seq for each in inbox]
-    assert first == again != other
-    assert len({first, other, *lost}) == 4
+@pytest.mark.parametrize(
+    ("lacks_subscription", "is_unfinished", "forwarded"),
+    [
+        (False, False, ["live"]),
+        (False, True, ["1", "2", "live"]),
+        (True, False, ["1", "2", "live", "1"]),
+    ],
+)
+def test_mqtt_3_forwards_retained_messages_only_for_a_new_or_unfinished_subscription(
+    lacks_subscription, is_unfinished, forwarded
+):
+    client: Any = FakeClient()
+    settings = Settings(side="from", client_id="c", topic_filter="#")
+    channel = MqttChannel(
+        client, settings, ServerNotes(lacks_subscription=lacks_subscription), None
+    )
+    for number, topic in enumerate(["1", "2", "live", "1"], 1):
+        received = Publish(topic, b"", 1, topic != "live", number)
+        received.dup = is_unfinished and number == 1
+        client.messages.append(received)
+    inbox = []
+    channel.consume("#", inbox.append)
+    channel.ack(channel.highest_tag)
+    assert [each.message.routing_key for each in inbox] == forwarded
+    assert client.calls[1:] == [("ack", number) for number in (1, 2, 3, 4)]
 
 
 def test_the_server_backlog_is_reported_as_zero() -> None:

@@ -16,7 +16,7 @@ from minibroker_client import exceptions
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.extensions import MessageForbidden
 from minibroker_client.bridge.mqtt import client, transport
-from minibroker_client.bridge.mqtt.adapter import MqttChannel
+from minibroker_client.bridge.mqtt.adapter import MqttChannel, ServerNotes
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
@@ -391,7 +391,7 @@ def test_a_stalled_source_stops_reading_and_a_target_keeps_no_messages(monkeypat
         wire.pump_until(lambda: len(wire.messages) == 1, TIMEOUT)
         server.publish("a", b"second")
         wait_until(wire._wire.peek)
-        channel = MqttChannel(wire, settings, None)
+        channel = MqttChannel(wire, settings, ServerNotes(), None)
         channel.call(QueueDeclare("a", passive=True))
         assert [each.body for each in wire.messages] == [b"first"]
         channel.dispatch()

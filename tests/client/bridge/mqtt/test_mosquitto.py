@@ -61,19 +61,26 @@ def test_keys_become_topics_with_properties_in_order(
     assert (users["n"], users["x-minibroker-bridge"]) == ("1", "up")
 
 
+@pytest.mark.parametrize("protocol", ["5", "3.1.1"])
 def test_retained_messages_are_stored_by_the_server_and_delivered_once(
-    up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd
+    up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd, mqtt_peer, protocol
 ) -> None:
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     near.publish(b"1", key="s.1", exchange="amq.topic")
     near.publish(b"2", key="s.2", exchange="amq.topic", headers={"x-mqtt-retain": False})
     with Bridge(up(target_options={"retain": True})) as bridge:
         wait_until(lambda: bridge.health()["up"].forwarded == 2)
-    for _ in range(2):  # the subscription already exists the second time
-        with Bridge(down()) as bridge:
-            wait_until(lambda: bridge.health()["down"].state == "running")
-            wait_until(lambda: far.count() == 2)
-    taken = far.take()
+    received = []
+    for marker in (b"first run", b"second run"):
+        with Bridge(down(source_options={"protocol": protocol})) as bridge:
+            wait_until(lambda bridge=bridge: bridge.health()["down"].state == "running")
+            mqtt_peer.publish("s/live", marker)
+            wait_until(
+                lambda marker=marker: (
+                    received.extend(far.take()) or marker in [each.body for each in received]
+                )
+            )
+    taken = [each for each in received if not each.body.endswith(b"run")]
     assert sorted(each.body for each in taken) == [b"1", b"2"]
     assert all(each.properties.headers["x-mqtt-retain"] is True for each in taken)
 
@@ -92,8 +99,7 @@ def test_protocol_3_1_1_carries_body_and_topic(
         wait_until(lambda: bridge.health()["down"].forwarded == 200)
     taken = far.take()
     assert [bytes(each.body) for each in taken] == BODIES[:200]
-    assert taken[0].properties.headers == {"x-minibroker-bridge": ["down"]}
-    # The messages are distinguished by their packet identifiers.
+    assert list(taken[0].properties.headers) == ["x-minibroker-bridge", "x-minibroker-check"]
     assert len({each.properties.message_id for each in taken}) == 200
 
 
@@ -119,21 +125,39 @@ def test_bidirectional_links_do_not_loop(
     assert sorted(each.payload for each in mqtt_peer.messages) == [b"1", b"2"]
 
 
-def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
-    down: MakeLink, far: BrokerEnd, mqtt_peer: MqttPeer, caplog: pytest.LogCaptureFixture
-) -> None:
-    link = down(unroutable="retry", exchange="", routing_key="not-there-yet")
-    with Bridge(link) as bridge:
+@pytest.mark.parametrize(("persistent", "stored"), [(True, 3), (False, 2)])
+def test_identical_messages_get_different_ids_and_survive_a_restart_of_the_spool(
+    down, mqtt_peer, tmp_path, persistent, stored
+):
+    spool = f"file://{tmp_path}/spool"
+    with Bridge(down(target=spool, declare=["to"], persistent=persistent)) as bridge:
         wait_until(lambda: bridge.health()["down"].state == "running")
         mqtt_peer.publish("s/1", b"same", b"same")
         mqtt_peer.publish("s/1", b"same", qos=0)
-        wait_until(lambda: bridge.health()["down"].state == "retrying")
-    far.raw.call(QueueDeclare("not-there-yet", durable=True))
-    with Bridge(link) as bridge:
+        wait_until(lambda: bridge.health()["down"].forwarded == 3)
+    with (end := BrokerEnd(spool)).connection:
+        assert len({each.properties.message_id for each in end.take()}) == stored
+
+
+def test_a_qos_0_message_survives_the_loss_of_its_source(down, far, mosquitto):
+    with Bridge(down(routing_key="later")) as bridge:
+        wait_until(lambda: bridge.health()["down"].state == "running")
+        with connect_peer(mosquitto) as peer:
+            peer.publish("s/1", b"1", b"2", qos=0)
+            wait_until(lambda: bridge.health()["down"].aside == 2)
+        mosquitto.restart()
+        far.raw.call(QueueDeclare("later", durable=True))
         wait_until(lambda: bridge.health()["down"].forwarded == 2)
-    first, second = [each.properties.message_id for each in far.take("not-there-yet")]
-    assert repr(first) in caplog.text
-    assert first != second
+    assert far.bodies("later") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("key", "counts"), [("q", (3, 0)), ("missing", (0, 3))])
+def test_stopping_forwards_the_qos_0_messages_or_counts_them(down, mqtt_peer, key, counts):
+    with Bridge(down(routing_key=key, rate=0.001, burst=1)) as bridge:
+        wait_until(lambda: bridge.health()["down"].state == "running")
+        mqtt_peer.publish("s/1", b"1", b"2", b"3", qos=0)
+        wait_until(lambda: (it := bridge.health()["down"]).forwarded + (it.lag or 0) == 3)
+    assert (bridge.health()["down"].forwarded, bridge.health()["down"].dropped) == counts
 
 
 def test_one_message_that_mosquitto_rejects_does_not_block_the_link(

@@ -1,0 +1,68 @@
+"""Replaces a message with a copy, before a quorum queue's delivery limit deletes it.
+
+Outside MiniBroker, each restart of a link counts against the limit of all messages that it holds.
+The copy enters the queue at its tail, so a message is replaced only after several such requeues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from minibroker.wire.amqp.spec import ConfirmSelect
+
+from ..connection import Connection
+from ..exceptions import MiniBrokerClientError
+from ..transport.base import Delivery, Listener
+from .link import BridgeLink
+from .transforms import ORIGINAL_HEADER, forwarded_properties, original_of
+
+COUNT_HEADER = "x-delivery-count"
+UNKNOWN_LIMIT_REQUEUES = 2
+"""The requeues after which to replace a message, if a policy or the application sets the limit."""
+CONFIRM_TIMEOUT = 5.0
+
+
+def near_their_limit(link: BridgeLink, deliveries: Sequence[Delivery]) -> list[Delivery]:
+    """Return the deliveries that must be replaced."""
+    limit = (link.queue_arguments or {}).get("x-delivery-limit")
+    if limit is not None and limit < 0:
+        return []
+    threshold = UNKNOWN_LIMIT_REQUEUES if limit is None else max(limit // 2, 1)
+    return [each for each in deliveries if each.redelivered and _requeues(each) >= threshold]
+
+
+def _requeues(delivery: Delivery) -> int:
+    try:
+        count = (delivery.message.properties.headers or {}).get(COUNT_HEADER)
+    except MiniBrokerClientError:  # the properties cannot be decoded, or copied
+        return 0
+    return count if isinstance(count, int) else 0
+
+
+def publish_copies(source: Connection, queue: str, due: Sequence[Delivery]) -> Iterator[int]:
+    """Publish a copy of each delivery to its queue, and yield the tags of the confirmed ones.
+
+    This takes a new connection, because RabbitMQ ignores a publisher's acks during an alarm.
+    Raises the client's errors.
+    """
+    with closing(source.clone()) as connection:
+        connection._engine.reconnect_once()
+        channel = connection._engine.transport_connection.channel(Listener())
+        channel.call(ConfirmSelect())
+        numbers = {}
+        for each in due:
+            content = bytes(each.message.body), channel.properties(_copied_properties(each))
+            numbers[each.tag] = channel.publish("", queue, *content, timeout=CONFIRM_TIMEOUT)
+        channel.wait_for_answers(0, CONFIRM_TIMEOUT)
+        yield from (tag for tag, number in numbers.items() if channel.answer(number))
+
+
+def _copied_properties(delivery: Delivery) -> Mapping[str, Any]:
+    message = delivery.message
+    key, headers = original_of(message, message.properties.headers or {})
+    copied = {name: value for name, value in headers.items() if name not in {COUNT_HEADER, "CC"}}
+    # The default exchange would route the copy to the queues that `CC` names.
+    copied[ORIGINAL_HEADER] = [key, headers.get("CC")]
+    return forwarded_properties(message.properties) | {"headers": copied}
