@@ -23,6 +23,7 @@ from .queues import BaseQueue, Entry, Queue
 from .queues.held import HeldLetter
 from .queues.letter_counts import earlier_counts
 from .queues.quorum import QuorumEntry
+from .routing import HELD
 
 if TYPE_CHECKING:
     from .vhost import VHost
@@ -182,15 +183,22 @@ class DeadLetters:
         self.forwarder.pause()
 
     def _route(self, queue: BaseQueue, message: Message, reason: str, entry: Entry | None) -> None:
+        if not self._push_letter(queue, message, reason, entry) and reason == "maxlen":
+            queue.count_drop()
+
+    def _push_letter(
+        self, queue: BaseQueue, message: Message, reason: str, entry: Entry | None
+    ) -> bool:
+        """Route a dead letter, and return whether it has reached a queue or a delayed exchange."""
         name = queue.settings.dead_letter_exchange
         exchange = None if name is None else self.vhost.exchanges.get(name)
         if name is None or exchange is None:
             if queue.observer is not None:
                 cause = f"dead-letter exchange {name or ''!r} does not exist"
                 queue.observer.on_dead_letter_dropped(message, cause)
-            return  # the message is dropped, even if the exchange is declared later
+            return False  # the message is dropped, even if the exchange is declared later
         if self.drop_if_excess_copy(queue, message, reason):
-            return
+            return False
         letter = self.get_letter(queue, message, reason)
         is_counted = self.profile.letters_keep_counts and self.keep_counts(message, letter, entry)
         keys = (letter.routing_key, *letter.extra_keys)
@@ -198,15 +206,18 @@ class DeadLetters:
         self.count_copies(message, letter, reason, len(targets))
         if queue.observer is not None:
             queue.observer.on_dead_letter(message, letter, targets)
+        is_routed = targets is HELD
         for target in targets:
             if self.cycles(target, letter):
                 continue
+            is_routed = True
             if is_counted and isinstance(target, Queue):
                 accepted = target._push_slow_path(letter)  # the fast path creates plain entries
             else:
                 accepted = target.push(letter)
             if not accepted:
                 target.count_drop()
+        return is_routed
 
     def keep_counts(self, message: Message, letter: ExtendedMessage, entry: Entry | None) -> bool:
         """Give a dead letter its message's delivery counts, and return whether it has any."""

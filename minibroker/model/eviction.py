@@ -55,9 +55,9 @@ def _drop_retry(entry: Entry, work_queue: BaseQueue) -> None:
         cause = f"drop_oldest treats it as a message of queue {work_queue.name!r}"
         queue.observer.on_dead_letter_dropped(queue.original_message(entry), cause)
     queue.settle(entry)
-    work_queue.count_drop()
     if work_queue.settings.dead_letter_exchange is None:
         queue.vhost.deaths[queue.kind, "maxlen", None] += 1
+        work_queue.count_drop()
     else:
         queue.vhost.dead_letters.send(work_queue, as_job_of(work_queue, entry), "maxlen")
 

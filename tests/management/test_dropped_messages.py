@@ -28,10 +28,10 @@ def test_the_api_and_the_metrics_have_the_count(broker, api):
     channel = capped(broker)
     line = 'minibroker_queue_messages_dropped_total{vhost="/",queue="spool"} %d\n'
     assert line % 0 in Metrics(Node(broker)).aggregated()
-    assert "minibroker_dropped" not in api.get("/api/overview")
+    assert "minibroker_dropped" not in api.get("/overview")
     publish(channel, 9)
-    assert api.get("/api/queues/%2F/spool")["messages_dropped"] == 7
-    assert api.get("/api/overview")["minibroker_dropped"] == {
+    assert api.get("/queues/%2F/spool")["messages_dropped"] == 7
+    assert api.get("/overview")["minibroker_dropped"] == {
         "total": 7,
         "queues": [{"vhost": "/", "name": "spool", "messages_dropped": 7}],
     }
@@ -44,7 +44,10 @@ def test_the_api_and_the_metrics_have_the_count(broker, api):
     [
         ({"x-queue-type": "quorum"}, False, 3),
         ({"x-max-length": 9, "x-max-length-bytes": 14}, True, 3),
-        ({"x-dead-letter-exchange": "amq.fanout"}, False, 3),
+        ({"x-dead-letter-exchange": "amq.fanout"}, False, 0),
+        ({"x-dead-letter-exchange": "amq.direct"}, False, 3),  # it has no bindings
+        ({"x-dead-letter-exchange": "missing"}, False, 3),
+        ({"x-dead-letter-exchange": "amq.fanout", "x-overflow": "reject-publish-dlx"}, False, 0),
         ({"x-overflow": "reject-publish"}, False, 3),
         ({"x-overflow": "reject-publish"}, True, 0),  # the publisher receives a nack
         ({"x-max-length": 9, "x-message-ttl": 0}, False, 0),
@@ -52,6 +55,8 @@ def test_the_api_and_the_metrics_have_the_count(broker, api):
 )
 def test_only_a_length_limit_counts(broker, arguments, has_confirms, count):
     channel = capped(broker, **arguments)
+    channel.declare_queue("letters")
+    channel.bind_queue("letters", "amq.fanout")
     if has_confirms:
         channel.confirm_select()
     publish(channel, 5)

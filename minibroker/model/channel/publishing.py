@@ -263,7 +263,9 @@ def _report_rejection(channel: Channel, message: Message, queues: tuple[BaseQueu
         channel.connection._send(Returned(channel, message, code, name))
     else:
         for queue in queues:
-            if not queue.verdict(len(message.body)).accepts:
+            settings = queue.settings
+            has_letter = settings.dead_letter_exchange is not None and "dlx" in settings.overflow
+            if not (has_letter or queue.verdict(len(message.body)).accepts):
                 queue.count_drop()
 
 

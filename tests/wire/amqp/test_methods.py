@@ -85,7 +85,7 @@ def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
 def test_each_record_is_found_by_its_ids_and_listed() -> None:
     assert {ids[:2]: record for record, ids in LAYOUTS.items()} == BY_ID
     assert {record.__name__ for record in LAYOUTS} <= set(dir(spec))
-    assert len(BY_ID) == 73
+    assert len(BY_ID) == 78
 
 
 def test_the_name_of_a_method_is_that_of_its_record() -> None:
