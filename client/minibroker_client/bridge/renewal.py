@@ -6,7 +6,7 @@ The copy enters the queue at its tail, so a message is replaced only after sever
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
@@ -15,7 +15,9 @@ from minibroker.wire.amqp.spec import ConfirmSelect
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError
 from ..transport.base import Delivery, Listener
+from .ends import ERRORS
 from .link import BridgeLink
+from .source import SourceEnd
 from .transforms import ORIGINAL_HEADER, forwarded_properties, original_of
 
 COUNT_HEADER = "x-delivery-count"
@@ -24,8 +26,29 @@ UNKNOWN_LIMIT_REQUEUES = 2
 CONFIRM_TIMEOUT = 5.0
 
 
-def near_their_limit(link: BridgeLink, deliveries: Sequence[Delivery]) -> list[Delivery]:
-    """Return the deliveries that must be replaced."""
+def renew_inbox(source: SourceEnd, link: BridgeLink) -> str | None:
+    """Replace the received messages that are near their limit. May raise `EndFailed`.
+
+    Returns:
+        An error message if the copies could not be published. The originals stay in the inbox.
+    """
+    inbox = source.inbox
+    if not (due := _near_their_limit(link, inbox)):
+        return None
+    try:
+        renewed = _publish_copies(source.connection, link.queue, due)
+    except (*ERRORS, TypeError, ValueError) as error:
+        return f"from {source.url}: cannot protect messages from the delivery limit: {error}"
+    others = [each for each in inbox if each.tag not in renewed]
+    inbox.clear()
+    inbox.extend(others)
+    for tag in sorted(renewed):
+        source.settle(tag)
+    source.ack()
+    return None
+
+
+def _near_their_limit(link: BridgeLink, deliveries: Sequence[Delivery]) -> list[Delivery]:
     limit = (link.queue_arguments or {}).get("x-delivery-limit")
     if limit is not None and limit < 0:
         return []
@@ -41,8 +64,8 @@ def _requeues(delivery: Delivery) -> int:
     return count if isinstance(count, int) else 0
 
 
-def publish_copies(source: Connection, queue: str, due: Sequence[Delivery]) -> Iterator[int]:
-    """Publish a copy of each delivery to its queue, and yield the tags of the confirmed ones.
+def _publish_copies(source: Connection, queue: str, due: Sequence[Delivery]) -> set[int]:
+    """Publish a copy of each delivery to its queue, and return the tags of the confirmed ones.
 
     This takes a new connection, because RabbitMQ ignores a publisher's acks during an alarm.
     Raises the client's errors.
@@ -56,7 +79,7 @@ def publish_copies(source: Connection, queue: str, due: Sequence[Delivery]) -> I
             content = bytes(each.message.body), channel.properties(_copied_properties(each))
             numbers[each.tag] = channel.publish("", queue, *content, timeout=CONFIRM_TIMEOUT)
         channel.wait_for_answers(0, CONFIRM_TIMEOUT)
-        yield from (tag for tag, number in numbers.items() if channel.answer(number))
+        return {tag for tag, number in numbers.items() if channel.answer(number)}
 
 
 def _copied_properties(delivery: Delivery) -> Mapping[str, Any]:
