@@ -38,6 +38,8 @@ STREAM_OFFSET = "x-stream-offset"
 """The consumer argument that sets a stream's start offset, and the header with a
 message's offset.
 """
+HOPS_HEADER = "x-minibroker-bridge"
+"""The header that lists the names of the bridge links that a message has passed through."""
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"
 """The `reply_to` value that requests RabbitMQ's direct reply-to for the publishing channel."""
 DELAYED_EXCHANGE = "x-delayed-message"

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
 from urllib.parse import parse_qsl, urlencode
+from zlib import crc32
 
 from minibroker.wire.amqp.spec import QueueDeclare
 
@@ -20,7 +21,7 @@ from ..settings.queries import options_for_urls
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from .link import BridgeLink, LinkError
-from .locations import locations_of
+from .locations import locations_of, mqtt_sessions_of
 from .transforms import key_map
 
 _THIS_PROCESS = secrets.token_hex(8)
@@ -49,6 +50,27 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
         is_within = {location for location, _ in source} & {location for location, _ in target}
         result.append(replace(link, opposite=[*link.opposite, *(() if is_within else back)]))
     return result
+
+
+def stamps_of(links: Sequence[BridgeLink]) -> dict[str, str]:
+    """Return a short text for each link that distinguishes it from other links of that name.
+
+    Devices often share a configuration, except for the queue from which each reads at the centre.
+    A stamp therefore also covers the ends of the link's opposites.
+    """
+
+    def ends(link: BridgeLink) -> tuple[object, ...]:
+        source, target = link._source_connection(), link._target_connection()
+        client_ids = sorted(str(each[0]) for each in mqtt_sessions_of(source))
+        urls = source.parameters.stable_uri(), target.parameters.stable_uri()
+        return link.queue, link.exchange, client_ids, urls
+
+    by_name = {link.name: ends(link) for link in links}
+    stamps = {}
+    for link in links:
+        known = [by_name[name] for name in sorted({link.name, *link.opposite} & by_name.keys())]
+        stamps[link.name] = f"{crc32(ascii(known).encode()):08x}"
+    return stamps
 
 
 def _end_identity(connection: Connection) -> set[tuple[object, str]]:
@@ -89,7 +111,9 @@ def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:
     """
     if _family(link._target_connection()) == "mqtt":
         keeps_keys = link.routing_key is None and not link.routing_keys
-        return lambda _: keeps_keys and _family(link._source_connection()) == "mqtt"
+        is_relay = keeps_keys and _family(link._source_connection()) == "mqtt"
+        # An opposite link deletes only its own subscription's copy.
+        return lambda other: is_relay and link.name not in other.opposite
     keys: Iterable[str] = link.routing_keys.values() if link.routing_key is None else ()
     queues = {key_map(link.routing_key, link.routing_keys)(link.queue), *keys}
     return lambda other: not link.exchange and other.queue in queues

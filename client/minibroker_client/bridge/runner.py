@@ -13,7 +13,7 @@ from .forwarding import Forwarder
 from .health import Health
 from .link import BridgeLink, LinkError
 from .locations import mqtt_sessions_of
-from .loops import reject_cycles, with_opposites
+from .loops import reject_cycles, stamps_of, with_opposites
 
 
 class Bridge:
@@ -60,7 +60,8 @@ class Bridge:
         linked = with_opposites(with_shared_bindings(links))
         reject_cycles(linked)
         _reject_shared_client_ids(linked)
-        self._forwarders = [Forwarder(link) for link in linked]
+        stamps = stamps_of(linked)
+        self._forwarders = [Forwarder(link, stamps=stamps) for link in linked]
         self._threads: list[threading.Thread] = []
 
     def start(self) -> None:

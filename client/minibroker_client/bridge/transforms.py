@@ -9,13 +9,13 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import translate
-from itertools import count
+from itertools import chain, count, repeat
 from secrets import token_urlsafe
 from typing import Any, Literal
 from zlib import crc32
 
 from minibroker.model.queues.entry_info import EntryInfo
-from minibroker.wire.properties import FIELDS, PERSISTENT
+from minibroker.wire.properties import FIELDS, HOPS_HEADER, PERSISTENT
 
 from ..exceptions import MiniBrokerClientError
 from ..lifecycle.delayed_exchanges import UnknownType
@@ -24,10 +24,11 @@ from .extensions import OnlyCopy
 from .link import BridgeLink
 from .locations import mqtt_prefix_of
 
-HOPS_HEADER = "x-minibroker-bridge"
-"""The header that lists the names of the links that a message has passed through."""
 CHECK_HEADER = "x-minibroker-check"
-"""The header with the checksum of the message that `HOPS_HEADER` was written for."""
+"""The header with the checksum of the message that `HOPS_HEADER` was written for, followed by the
+stamp of each link in that header. See `loops.stamps_of`.
+"""
+NO_STAMP = "-"
 ORIGINAL_HEADER = "x-minibroker-original"
 """The header with the routing key and `CC` header of a message that `renewal` has replaced."""
 MQTT_ID_PROPERTY = "amqp-message-id"
@@ -100,9 +101,11 @@ class OutgoingMessage:
 class Transforms:
     """Applies a link's filters, header rules and routing-key mapping to its deliveries."""
 
-    def __init__(self, link: BridgeLink) -> None:
-        self._name = link.name
-        self._seen = frozenset({link.name, *link.opposite})
+    def __init__(self, link: BridgeLink, stamps: Mapping[str, str] | None = None) -> None:
+        """`stamps` has the stamp of each link in the same bridge, by name."""
+        stamps = stamps or {}
+        self._name, self._stamp = link.name, stamps.get(link.name, NO_STAMP)
+        self._seen = {name: stamps.get(name, NO_STAMP) for name in (link.name, *link.opposite)}
         self._match = dict(link.match_headers)
         self._passes = _name_filter(link.allow_headers, link.deny_headers)
         self._key = key_map(link.routing_key, link.routing_keys)
@@ -128,9 +131,12 @@ class Transforms:
         if is_copy:
             key, headers = original_of(message, headers)
         body, message_id = bytes(message.body), properties.message_id
-        passed = self._hops(key, message_id, headers, body) if HOPS_HEADER in headers else []
-        if not self._seen.isdisjoint(passed):
-            return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
+        names, stamps = [self._name], self._stamp
+        if HOPS_HEADER in headers and (hops := self._hops(key, message_id, headers, body)):
+            if any(self._has_seen(*hop) for hop in hops):
+                return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
+            names = [*(name for name, _ in hops), self._name]
+            stamps = " ".join([*(stamp for _, stamp in hops), stamps])
         if self._match and not self._matches(headers):
             return OutgoingMessage(delivery.tag, "", b"", {}, FILTERED)
         values = forwarded_properties(properties)
@@ -140,8 +146,9 @@ class Transforms:
             values["message_id"] = message_id = self._generate_id(info)
         passes, key = self._passes, self._key(key)
         sent = dict(headers) if passes is None else {k: headers[k] for k in filter(passes, headers)}
-        sent[HOPS_HEADER] = [*passed, self._name]
-        sent[CHECK_HEADER] = _checksum(self._target_prefix, key, message_id, sent, body)
+        sent[HOPS_HEADER] = names
+        checksum = _checksum(self._target_prefix, key, message_id, sent, body)
+        sent[CHECK_HEADER] = f"{checksum} {stamps}"
         values["headers"] = sent
         outgoing = OutgoingMessage(delivery.tag, key, body, values)
         outgoing.published = delivery.redelivered or is_copy
@@ -150,15 +157,24 @@ class Transforms:
 
     def _hops(
         self, key: str, message_id: str | None, headers: Mapping[str, Any], body: bytes
-    ) -> list[str]:
-        """Return the links that a message has passed through, unless it has only their header."""
+    ) -> list[tuple[str, str]]:
+        """Return the name and stamp of each link that a message has passed through.
+
+        The list is empty for a message that has only inherited the headers of a forwarded one.
+        """
         own = _checksum(self._source_prefix, key, message_id, headers, body)
-        if headers.get(CHECK_HEADER, own) != own:
+        checksum, *stamps = str(headers.get(CHECK_HEADER, own)).split(" ")
+        names = headers[HOPS_HEADER]
+        if isinstance(names, str):  # an MQTT server turns a one-item list into a string
+            names = [names]
+        if checksum != own or not isinstance(names, (list, tuple)):
             return []
-        hops = headers[HOPS_HEADER]
-        if isinstance(hops, str):  # an MQTT server turns a one-item list into a string
-            return [hops]
-        return [str(hop) for hop in hops] if isinstance(hops, (list, tuple)) else []
+        return list(zip(map(str, names), chain(stamps, repeat(NO_STAMP)), strict=False))
+
+    def _has_seen(self, name: str, stamp: str) -> bool:
+        """Return whether a hop is this link or an opposite one, and not only has such a name."""
+        known = self._seen.get(name)
+        return known == stamp or (known is not None and NO_STAMP in {known, stamp})
 
     def _matches(self, headers: Mapping[str, Any]) -> bool:
         return all(

@@ -19,7 +19,7 @@ from ...model.origin import Origin, origin_of, possible_origins
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import sorted_table
-from ...wire.properties import Properties
+from ...wire.properties import HOPS_HEADER, Properties
 from ...wire.typed_values import Long
 
 REQUEUED_FROM = "x-requeued-from"
@@ -86,6 +86,9 @@ def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipRea
     queue = vhost.queues.get(name)
     if queue is None:
         return f"queue '{name}' no longer exists"
+    if HOPS_HEADER in message.headers:
+        keys = message.routing_key, *message.extra_keys
+        message = _readdress(message, message.exchange, keys, message.properties)
     return _plan_direct(vhost, copy_message(message), queue)
 
 
@@ -155,7 +158,14 @@ def _readdress(
     properties: Properties,
     keep_deaths: bool = True,
 ) -> Message:
-    """Return a copy of the message with a new exchange, routing keys and properties."""
+    """Return a copy of the message with a new exchange, routing keys and properties.
+
+    The copy has no `HOPS_HEADER`, because a link would take it for a loop and delete it.
+    """
+    if HOPS_HEADER in (headers := properties.headers or {}):
+        properties = properties.replace(
+            headers={k: headers[k] for k in headers if k != HOPS_HEADER}
+        )
     deaths = message.deaths if keep_deaths else ()
     if message.ttl is None and not deaths and len(keys) == 1:
         return Message(exchange, keys[0], properties, message.body)

@@ -101,6 +101,7 @@ def test_links_that_loop_back_into_a_source_queue_are_rejected(links: list[Bridg
         [link("memory://a", "memory://a", exchange="amq.topic")],
         [link("memory://a", "memory://a", routing_key="other")],
         [link("mqtt://b/", "mqtt://b/?prefix=copy", queue="s/#")],
+        [link("mqtt://a/", "mqtt://b/", queue="s/#"), link("mqtt://b/", "mqtt://a/", queue="s/#")],
         [
             link("memory://a", "memory://b", name="up", routing_key="x"),
             link("memory://b", "memory://a", name="down", routing_key="x"),

@@ -14,9 +14,9 @@ from minibroker import Broker
 from minibroker.model.flow_control import MEMORY
 from minibroker.model.profile import PROFILES
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueueDelete
+from minibroker.wire.properties import HOPS_HEADER
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
-from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.publishes import PublishTracker
 
 from ...support.client_invariants import check_invariants

@@ -9,12 +9,11 @@ from unittest.mock import ANY
 import pytest
 
 from minibroker.model.message import Message
-from minibroker.wire.properties import FIELDS, Properties
+from minibroker.wire.properties import FIELDS, HOPS_HEADER, Properties
 from minibroker_client.bridge.link import BridgeLink
 from minibroker_client.bridge.transforms import (
     CHECK_HEADER,
     FILTERED,
-    HOPS_HEADER,
     LOOPED,
     OutgoingMessage,
     Transforms,

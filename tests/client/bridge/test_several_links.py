@@ -93,3 +93,34 @@ def test_comparing_links_does_not_parse_their_urls_for_each_pair() -> None:
         return calls(partial(Bridge, *links)).count("read_url")
 
     assert read(6) == 2 * read(3) > 0
+
+
+def two_way(link, device, central, queue):
+    """Return the links of a device that shares the exchange `amq.fanout` with the centre."""
+    common = {"exchange": "amq.fanout", "bindings": {"amq.fanout": ""}}
+    return Bridge(
+        link(source=device.where, target=central.where, queue="out", **common),
+        link(name="down", source=central.where, target=device.where, queue=queue, **common),
+    )
+
+
+def test_devices_with_the_same_link_names_receive_each_others_messages(near, far, link):
+    with Broker() as broker, (other := BrokerEnd(broker)).connection:
+        for device in near, other:
+            device.raw.call(QueueBind("q", "amq.fanout"))
+        with two_way(link, near, far, "to-1") as one, two_way(link, other, far, "to-2") as two:
+            wait_until(lambda: all(it.lag == 0 for by in (one, two) for it in by.health().values()))
+            near.publish(b"1", exchange="amq.fanout")
+            wait_until(lambda: one.health()["down"].looped and two.health()["up"].looped)
+        assert near.bodies() == other.bodies() == [b"1"]
+
+
+def test_a_message_that_an_operator_moves_is_no_loop(near, far, link):
+    for end in near, far:
+        end.raw.call(QueueDeclare("in", durable=True))
+    down = link(name="down", source=far.where, target=near.where, routing_key="in")
+    with Bridge(link(routing_key="in"), down):
+        far.publish(b"job")
+        wait_until(lambda: near.count("in"))
+        near.where.contents.move("in", "q")
+        wait_until(lambda: far.count("in"))

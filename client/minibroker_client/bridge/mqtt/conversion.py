@@ -21,10 +21,10 @@ from typing import Any
 
 from minibroker.common.unix_time import utc_datetime
 from minibroker.model.arguments import MAX_EXPIRY
-from minibroker.wire.properties import Properties
+from minibroker.wire.properties import HOPS_HEADER, Properties
 
 from ..locations import SWAP_SEPARATORS
-from ..transforms import HOPS_HEADER, MQTT_ID_PROPERTY
+from ..transforms import MQTT_ID_PROPERTY
 
 USER_PROPERTY_NAMES = {
     "content_encoding": "amqp-content-encoding", "delivery_mode": "amqp-delivery-mode",

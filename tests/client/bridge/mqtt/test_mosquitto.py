@@ -356,3 +356,21 @@ def test_the_link_retries_while_the_server_is_down(
         mosquitto.start()
         wait_until(lambda: bridge.health()["up"].forwarded == 1)
         assert bridge.health()["up"].state == "running"
+
+
+def test_two_mqtt_servers_share_their_topics(mosquitto, mqtt_peer, far):
+    far.raw.call(QueueBind("q", "amq.topic", "#"))
+    mqtt_peer.subscribe("s/#")
+    with far.where.listen(mqtt=0) as server:
+        links = [
+            BridgeLink(name=name, source=source, queue="s/#", target=target, exchange="")
+            for name, source, target in (
+                ("there", mosquitto.url, server.mqtt_url), ("back", server.mqtt_url, mosquitto.url),
+            )
+        ]  # fmt: skip
+        with Bridge(*links) as bridge:
+            wait_until(lambda: all(each.state == "running" for each in bridge.health().values()))
+            mqtt_peer.publish("s/1", b"1")
+            far.publish(b"2", exchange="amq.topic", key="s.2")
+            wait_until(lambda: [each.looped for each in bridge.health().values()] == [1, 1])
+    assert sorted(far.bodies()) == [b"1", b"2"]

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.wire.properties import Properties
+from minibroker.wire.properties import HOPS_HEADER, Properties
 from minibroker_client.bridge.mqtt.conversion import (
     CORRELATION,
     RETAINED,
@@ -17,7 +17,6 @@ from minibroker_client.bridge.mqtt.conversion import (
     to_amqp,
     to_mqtt,
 )
-from minibroker_client.bridge.transforms import HOPS_HEADER
 
 texts = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"))
 
