@@ -16,7 +16,7 @@ from ..settings.parameters import Parameters
 from ..transport import is_end
 from ..transport.base import ClientChannel, ClientConnection, Delivery, Listener
 from .declaring import DECLARE_HINT, declare_source, describes_source, has_bridge_methods
-from .ends import ERRORS, End, EndFailed, LinkFailed
+from .ends import ERRORS, End, EndFailed
 from .extensions import SubscribingChannel
 from .link import BridgeLink
 from .locations import parameters_of
@@ -84,7 +84,7 @@ class SourceEnd(End):
     side = "from"
 
     def __init__(self, link: BridgeLink) -> None:
-        super().__init__(link, link._source_connection())
+        super().__init__(link, link._source_connection(), StatusReporter(link, link.queue))
         if any(map(_has_client_properties, parameters_of(self.connection))):
             options = self.connection.transport_options
             properties = options.get("client_properties", {})
@@ -99,7 +99,6 @@ class SourceEnd(End):
         self._acks = AckTracker()
         self.unread = False
         """Whether the last read stopped at its limit, so that more deliveries may be pending."""
-        self.status = StatusReporter(link)
         self.counts_requeues = False
         """Whether the link's requeues count towards a delivery limit, unlike on MiniBroker."""
         self._checked: set[str] = set()
@@ -125,15 +124,6 @@ class SourceEnd(End):
             self.status.open(transport)
         declare_source(transport, self._link, is_first=self.url not in self._checked)
         self._checked.add(self.url)
-
-    def _abandon(self, failure: EndFailed | LinkFailed) -> Exception:
-        self.status.send("failed" if isinstance(failure, LinkFailed) else "stalled", str(failure))
-        return super()._abandon(failure)
-
-    def close(self) -> None:
-        """Close the connection. The broker requeues any unacked messages."""
-        self.status.close()
-        super().close()
 
     def _open_channel(self, transport: ClientConnection) -> ClientChannel:
         self.inbox.clear()

@@ -1,4 +1,4 @@
-"""Reports a link's state to its source, if that is MiniBroker, for `minibroker status`."""
+"""Reports a link's state to MiniBroker: to its source, or to the target of a link from MQTT."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from math import inf
 
 from minibroker.wire.amqp.spec import BridgeStatus
 
+from ..exceptions import MiniBrokerClientError
 from ..transport.base import ClientChannel, ClientConnection, Listener
-from .ends import ERRORS
 from .health import Health
 from .link import BridgeLink
 
@@ -20,8 +20,9 @@ MAX_ERROR_LENGTH = 1000
 class StatusReporter:
     """Sends `bridge.status` on its own channel. It has no reply, which a backlog would delay."""
 
-    def __init__(self, link: BridgeLink) -> None:
-        self._link = link
+    def __init__(self, link: BridgeLink, queue: str) -> None:
+        """`queue` is the source queue, or empty for reports to the target."""
+        self._link, self._queue = link, queue
         self._channel: ClientChannel | None = None
         self._sent: tuple[str, str | None] | None = None
         self._sent_at = -inf
@@ -51,5 +52,5 @@ class StatusReporter:
         name, reason = (each.encode(errors="replace") for each in texts)
         socket = channel.socket_channel
         send = channel.call if socket is None else socket.send_nowait
-        with suppress(*ERRORS):
-            send(BridgeStatus(self._link.queue, state, name, reason))
+        with suppress(MiniBrokerClientError, OSError):
+            send(BridgeStatus(self._queue, state, name, reason, self._link.exchange))

@@ -10,12 +10,14 @@ from minibroker.wire.amqp.spec import ConfirmSelect, ExchangeDeclare
 
 from ..exceptions import PublisherBlocked
 from ..lifecycle.delayed_exchanges import DelayedExchanges, UnknownType
+from ..transport import is_end
 from ..transport.base import ClientChannel, ClientConnection, Listener, PropertyValues, Returned
 from ..transport.publishes import has_plugin_delay
 from ..transport.steps import run
-from .declaring import declare_target
+from .declaring import declare_target, has_bridge_methods
 from .ends import ERRORS, End, EndFailed
 from .link import BridgeLink
+from .status import StatusReporter
 from .transforms import OutgoingMessage
 
 BLOCKED_TIMEOUT = 0.2
@@ -40,7 +42,9 @@ class TargetEnd(End):
     side = "to"
 
     def __init__(self, link: BridgeLink) -> None:
-        super().__init__(link, link._target_connection())
+        super().__init__(link, link._target_connection(), StatusReporter(link, ""))
+        self.takes_reports = is_end(link._source_connection().parameters.transport)
+        """Whether the link reports its state here, because its source is an MQTT server."""
         self._exchange = link.exchange
         self._returns: deque[Returned] = deque()
         """The returned messages that are not matched yet. Any reading thread may append to it."""
@@ -51,6 +55,8 @@ class TargetEnd(End):
         """The duration of one small request, in seconds, measured when the channel was opened."""
 
     def _declare(self, transport: ClientConnection) -> None:
+        if self.takes_reports and has_bridge_methods(transport):
+            self.status.open(transport)
         declare_target(transport, self._link)
 
     def _open_channel(self, transport: ClientConnection) -> ClientChannel:

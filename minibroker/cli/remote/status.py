@@ -60,7 +60,8 @@ def _overview(found: Any) -> Iterator[tuple[str, object]]:
 
 def _describe(link: Any) -> str:
     where = "" if link["vhost"] == "/" else f" of vhost {link['vhost']}"
-    text = f"{link['name']}: {link['state']}, queue {link['queue']}{where}"
+    source = f"queue {link['queue']}{where}" if link["queue"] else "from MQTT"
+    text = f"{link['name']}: {link['state']}, {source}"
     if link["backlog"] is not None:
         text += f", backlog {link['backlog']}"
     if link["oldest_age"] is not None:

@@ -6,7 +6,7 @@ import { duration, h, viewUrl } from "./dom.js";
 const COLUMNS = [
   { title: "Link", cell: (link) => nameText(link.name) },
   { title: "State", cell: (link) => badge(link.state, link.healthy ? "ok" : "bad") },
-  { title: "Queue", cell: (link) => (link.backlog === null ? nameText(link.queue) : nameLink(link.queue, viewUrl("queues", link.vhost, link.queue))) },
+  { title: "Queue", cell: (link) => (link.backlog === null ? nameText(link.queue || "(MQTT)") : nameLink(link.queue, viewUrl("queues", link.vhost, link.queue))) },
   { title: "Backlog", cell: (link) => link.backlog !== null && countCell(link.backlog), number: true },
   { title: "Oldest message", cell: (link) => link.oldest_age !== null && duration(link.oldest_age * 1000), number: true },
   { title: "Last error", cell: (link) => h("span", { class: link.healthy ? "link-error muted" : "link-error" }, link.last_error) },

@@ -2,6 +2,8 @@
 
 A report stays in memory after its connection has closed, so that a link that has failed or was
 killed is visible. Only a link that stops in an orderly way withdraws its report.
+
+A link from MQTT cannot report to its source, so it reports to its target, with an empty queue name.
 """
 
 from __future__ import annotations
@@ -66,12 +68,15 @@ def report(channel: Channel, status: BridgeStatus) -> None:
     with channel.lock:
         channel._ensure_open()
         connection, vhost = channel.connection, channel.vhost
-        connection.access.check("read", "queue", status.queue)
+        if status.queue:
+            connection.access.check("read", "queue", status.queue)
+        else:
+            connection.access.check("write", "exchange", status.exchange)
         if status.state not in REPORTED_STATES:
             raise PreconditionFailed(f"unknown link state '{status.state}'")
         _forget_obsolete(vhost)
         for key, other in list(vhost.links.items()):
-            is_replaced = key[0] == status.queue and not other.is_connected
+            is_replaced = status.queue and key[0] == status.queue and not other.is_connected
             if is_replaced or other.connection() is connection:
                 del vhost.links[key]
         if status.state != "stopped":
@@ -101,7 +106,9 @@ def _status(vhost: VHost, queue_name: str, name: str, latest: LinkReport) -> Lin
     queue = vhost.queues.get(queue_name)
     state, error, age = latest.state, latest.last_error, _oldest_age(queue)
     silence = vhost.now() - latest.time
-    if state in HEALTHY and not latest.is_connected:
+    # A link that cannot open its end reports a stall, and disconnects until its next attempt.
+    is_gone = state in HEALTHY or (state == "stalled" and silence > SILENCE_LIMIT)
+    if is_gone and not latest.is_connected:
         state = "disconnected"
     elif state in HEALTHY and min(silence, age or 0) > SILENCE_LIMIT:
         state, error = "stalled", f"the link has not reported for {silence // 1000} seconds"

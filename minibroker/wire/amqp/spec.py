@@ -543,12 +543,13 @@ class JobsRequestOk(NamedTuple):
     data: bytes = b""
 
 
-@_method(JOBS_CLASS, 50, "shortstr shortstr longstr longstr")
+@_method(JOBS_CLASS, 50, "shortstr shortstr longstr longstr shortstr")
 class BridgeStatus(NamedTuple):
     queue: str = ""
     state: str = ""
     link: bytes = b""
     last_error: bytes = b""
+    exchange: str = ""
 
 
 @_method(JOBS_CLASS, 60, "shortstr longstr")

@@ -83,6 +83,19 @@ def test_a_link_that_cannot_forward_is_shown_with_its_reason(broker, settings, s
         assert error in links(broker)[0].last_error
 
 
+@pytest.mark.integration
+def test_a_link_from_mqtt_is_shown_at_its_target(cli, broker):
+    with Broker() as sensors, sensors.listen(mqtt=0) as server:
+        working = link(server.mqtt_url, broker, name="mqtt", queue="#", exchange="amq.topic")
+        down = link("mqtt://127.0.0.1:1", broker, name="down", queue="#", exchange="amq.topic")
+        with Bridge(working, down):
+            wait_until(lambda: states(broker) == {"mqtt": "running", "down": "stalled"})
+            sensors.connect().channel().publish("amq.topic", "unbound", b"reading")
+            wait_until(lambda: states(broker)["mqtt"] == "stalled")
+            assert "mqtt: stalled, from MQTT" in "\n".join(cli("status", status=1))
+    assert not links(broker)
+
+
 def reporting(broker, name=b"up", state="running", queue="out"):
     """Return the channel of a link that has sent one report."""
     channel = broker.connect().channel()
@@ -99,8 +112,10 @@ def test_a_killed_link_is_shown_until_another_reads_its_queue():
         assert states(broker) == {"up": "disconnected", "misspelled": "stalled"}
         broker.clock.advance(HOUR)
         assert states(broker) == {"up": "disconnected"}
-        reporting(broker, b"renamed")
-        assert states(broker) == {"renamed": "running"}
+        reporting(broker, b"renamed", "stalled").connection.close()
+        assert states(broker) == {"renamed": "stalled"}
+        broker.clock.advance(61)
+        assert states(broker) == {"renamed": "disconnected"}
 
 
 def test_a_silent_link_is_stalled_only_with_a_backlog():
