@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import translate
 from itertools import chain, count, repeat
+from operator import attrgetter
 from secrets import token_urlsafe
 from typing import Any, Literal
 from zlib import crc32
@@ -39,6 +40,7 @@ _FORWARDED_PROPERTIES = tuple(name for name in FIELDS if name not in {"headers",
 """The properties that are copied unchanged. `user_id` is omitted, because the target would compare
 it with the bridge's login.
 """
+_get_forwarded = attrgetter(*_FORWARDED_PROPERTIES)
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
 """The reasons for not forwarding a message. Each is the name of a `Health` counter."""
@@ -190,11 +192,8 @@ class Transforms:
 
 def forwarded_properties(properties: PropertyValues) -> dict[str, Any]:
     """Return the properties that a copy of a message has, except for its headers."""
-    return {
-        name: value
-        for name in _FORWARDED_PROPERTIES
-        if (value := getattr(properties, name)) is not None
-    }
+    pairs = zip(_FORWARDED_PROPERTIES, _get_forwarded(properties), strict=True)
+    return {name: value for name, value in pairs if value is not None}
 
 
 def original_of(

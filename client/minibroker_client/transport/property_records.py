@@ -181,14 +181,14 @@ def _convert_value(value: Any) -> Any:
         return value
     if isinstance(value, Enum):
         return _convert_value(value.value)
-    if isinstance(value, imported_class("uuid", "UUID") or ()):
-        return str(value)
-    if isinstance(value, os.PathLike):
-        return os.fspath(value)
     if isinstance(value, dict):
         return {name: _convert_value(inner) for name, inner in value.items()}
     if isinstance(value, list | tuple):
         return [_convert_value(inner) for inner in value]
+    if isinstance(value, imported_class("uuid", "UUID") or ()):
+        return str(value)
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
     if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
         return value.item()
     return value
