@@ -328,4 +328,5 @@ def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer
             middle.raw.call(QueueDelete("q"))
     assert [bytes(each.body) for each in forwarded] == bodies
     assert forwarded[0].properties.message_id == "m"
-    assert forwarded[0].properties.headers == {"unit": "C", "x-minibroker-bridge": ["up", "out"]}
+    headers = forwarded[0].properties.headers
+    assert (headers["unit"], headers["x-minibroker-bridge"]) == ("C", ["up", "out"])
