@@ -5,6 +5,7 @@ from __future__ import annotations
 import queue
 import sys
 from contextlib import suppress
+from threading import Thread
 from types import FrameType
 from typing import Any
 
@@ -22,6 +23,15 @@ def patched_by(module: str) -> str | None:
 def patches_threads() -> bool:
     """Return whether a new `threading.Thread` is a greenlet."""
     return patched_by("threading") is not None
+
+
+def join_thread(thread: Thread, seconds: float | None) -> None:
+    """Wait up to `seconds` for a thread. eventlet's `join` raises if the thread is still alive."""
+    try:
+        thread.join(seconds)
+    except getattr(sys.modules.get("eventlet.timeout"), "Timeout", ()) as expired:
+        if expired.seconds != seconds:  # the application's own time limit
+            raise
 
 
 def is_in_hub() -> bool:

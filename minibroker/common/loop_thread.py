@@ -14,7 +14,7 @@ from typing import Any
 from weakref import finalize
 
 from . import exits, threads
-from .green import new_queue
+from .green import join_thread, new_queue
 from .real_time import call_soon_unless_closed, new_event_loop
 
 type CleanUp = Callable[[], Awaitable[None]]
@@ -117,7 +117,7 @@ class LoopThread:
         runner.stop()
         if runner.pid == os.getpid() and not exits.has_exited:
             runner.cleaned_up.wait()
-            runner.thread.join(CLOSE_TIMEOUT)
+            join_thread(runner.thread, CLOSE_TIMEOUT)
 
 
 class _Runner:
@@ -207,7 +207,8 @@ def _end_all(with_clean_up: bool) -> None:
             continue
         if runner.pid == os.getpid():
             runner.stop()
-            runner.thread.join(EXIT_TIMEOUT)  # Python would freeze it in the middle of its clean-up
+            # Python would freeze the thread in the middle of its clean-up.
+            join_thread(runner.thread, EXIT_TIMEOUT)
         if not runner.loop.is_closed():  # the tasks are destroyed unfinished
             runner.loop.set_exception_handler(lambda *_: None)
 

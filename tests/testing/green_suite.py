@@ -7,6 +7,7 @@ if os.environ["PATCH"] == "module":  # after pytest has loaded the plugin and th
 
 import asyncio
 import socket
+import threading
 from contextlib import suppress
 from importlib import import_module
 
@@ -114,8 +115,11 @@ def test_background_consumer(broker, broker_consumer):
         channel = connection.channel()
         channel.queue_declare("q", durable=True)
         channel.basic_consume("q", callback=lambda each: channel.basic_ack(each.delivery_tag))
-        while True:
-            connection.drain_events()
+        try:
+            while True:
+                connection.drain_events()
+        finally:
+            threading.Event().wait(0.05)  # exits later than the kit's first check
 
     broker_consumer(consume)
     broker.connect().channel().publish("", "q", b"1")

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Protocol, Self
 
 from ...common.advice import caller_location, warn_at
+from ...common.green import join_thread
 from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
@@ -330,7 +331,7 @@ class ConsumerThread:
 
     def _restart(self, crashed: ConsumerRun) -> None:
         """Call the function again. `stop` is not used, because its effect is usually permanent."""
-        crashed.thread.join(CRASH_EXIT_TIMEOUT)
+        join_thread(crashed.thread, CRASH_EXIT_TIMEOUT)
         Deadline(None).pause(RESTART_DELAY)
         # Threads that remain after the function has exited are shared, such as those of a pool.
         crashed.crashed = crashed.thread.is_alive()
@@ -401,7 +402,7 @@ class ConsumerThread:
             if self._is_restarting:
                 deadline.pause()
             else:
-                self._run.thread.join(POLL_INTERVAL)
+                join_thread(self._run.thread, POLL_INTERVAL)
             if not deadline.remaining and self.is_alive():
                 self._on_timeout(f"{self} is still running {since}\n{self.format_stack()}")
         self._run.collect_task_errors()

@@ -13,6 +13,7 @@ import threading
 from functools import wraps
 from typing import Any
 
+from ...common.green import join_thread
 from ..patches.installer import Function, install
 from .deadline import Deadline
 
@@ -75,7 +76,7 @@ def close_loops(timeout: float = 0) -> None:
     for connection in _tracked[:]:
         thread = getattr(connection, "_ioloop_thread", None)
         if thread is not None and thread.ident is not None:
-            thread.join(deadline.remaining)
+            join_thread(thread, deadline.remaining)
             if thread.is_alive():
                 continue
         try:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from minibroker.common.green import join_thread
 from minibroker.common.threads import submit
 from minibroker.wire.amqp import spec
 
@@ -451,7 +452,7 @@ class ThreadedShell(AsyncShell[ThreadedChannel]):
                 self._inner.backend.fetcher.interrupt()
             while self._fetch_thread.is_alive():  # it may have read `_closing` just too early
                 self._inner.backend.fetcher.notify_credit()
-                self._fetch_thread.join(0.05)
+                join_thread(self._fetch_thread, 0.05)
         if not self._inner.closed:
             self._inner.close()
 

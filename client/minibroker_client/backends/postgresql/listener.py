@@ -11,6 +11,8 @@ import threading
 from contextlib import closing
 from dataclasses import replace
 
+from minibroker.common.green import join_thread
+
 from ...transport.base import Address
 from ...transport.wakeups import SocketWakeup
 from .database import Database
@@ -62,4 +64,4 @@ class Listener:
             self._stopped.set()
             self._wakeup.set()
             if self._thread is not threading.current_thread():  # any thread may collect garbage
-                self._thread.join(CLOSE_TIMEOUT)
+                join_thread(self._thread, CLOSE_TIMEOUT)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-from minibroker.common.green import new_queue
+from minibroker.common.green import join_thread, new_queue
 
 from ...remote.driver import DriverError, Leased
 
@@ -182,7 +182,7 @@ class Polls:
             poll.abandon()
         for poll in polls:
             if poll.answered:
-                poll.thread.join(ABANDONED_POLL_TIMEOUT)
+                join_thread(poll.thread, ABANDONED_POLL_TIMEOUT)
 
     def forget(self, queue: str) -> None:
         """Abandon the poll of a queue that was deleted."""
@@ -194,4 +194,4 @@ class Polls:
         for poll in self._running.copy():
             if poll.abandoned and not poll.awaited and poll.queue in queues and poll.thread.ident:
                 poll.awaited = True  # wait only once: the poll also puts back later messages
-                poll.thread.join(ABANDONED_POLL_TIMEOUT)
+                join_thread(poll.thread, ABANDONED_POLL_TIMEOUT)
