@@ -7,7 +7,9 @@ import sys
 from contextlib import suppress
 from threading import Thread
 from types import FrameType
-from typing import Any
+from typing import Any, cast
+
+from .lazy_imports import imported_class
 
 
 def patched_by(module: str) -> str | None:
@@ -29,7 +31,7 @@ def join_thread(thread: Thread, seconds: float | None) -> None:
     """Wait up to `seconds` for a thread. eventlet's `join` raises if the thread is still alive."""
     try:
         thread.join(seconds)
-    except getattr(sys.modules.get("eventlet.timeout"), "Timeout", ()) as expired:
+    except cast("Any", imported_class("eventlet.timeout", "Timeout") or ()) as expired:
         if expired.seconds != seconds:  # the application's own time limit
             raise
 

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from minibroker.jobs.features import BRIDGE_METHODS, FEATURES
+from minibroker.jobs.features import BRIDGE_METHODS, features_of
 from minibroker.wire.amqp.spec import (
     BasicQos,
     BridgeLimits,
@@ -48,7 +48,7 @@ def with_directory_defaults(link: BridgeLink) -> BridgeLink:
 
 def has_bridge_methods(connection: ClientConnection) -> bool:
     """Return whether a connection leads to MiniBroker, over any protocol."""
-    features = str(connection.server_properties.get(FEATURES, "")).split()
+    features = features_of(connection.server_properties)
     return connection.has_local_broker or BRIDGE_METHODS in features
 
 

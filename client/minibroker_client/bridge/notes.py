@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import Protocol
 
 from minibroker.wire.amqp.spec import (
     BridgeNotes,
@@ -50,18 +49,7 @@ class Notes:
         raise ValueError(f"not the notes of a bridge: {bytes(data)[:60]!r}")
 
 
-class NoteStore(Protocol):
-    """The place of one queue's notes."""
-
-    def read(self) -> Notes:
-        """Return the notes, which are empty if there are none."""
-        ...
-
-    def write(self, notes: Notes) -> None:
-        """Replace the notes. Call `read` first."""
-
-
-class BrokerNotes(NoteStore):
+class BrokerNotes:
     """The notes that MiniBroker stores with a queue. Reading them fails for a stream."""
 
     def __init__(self, channel: ClientChannel, queue: str) -> None:
@@ -77,7 +65,7 @@ class BrokerNotes(NoteStore):
         self._channel.call(BridgeNotes(self._queue, notes.encode()))
 
 
-class QueuedNotes(NoteStore):
+class QueuedNotes:
     """Notes in a message, which stays unacked until it is replaced or the channel closes.
 
     The queue has its own exchange, because the permission to write to the default exchange would
@@ -103,7 +91,7 @@ class QueuedNotes(NoteStore):
         return notes
 
     def write(self, notes: Notes) -> None:
-        """Replace the notes."""
+        """Replace the notes. Call `read` first."""
         channel, name = self._channel, self._name
         try:
             channel.call(QueueDeclare(name, durable=True, arguments={"x-queue-type": "classic"}))

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
+from minibroker.jobs.headers import DELIVERY_COUNT
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..connection import Connection
@@ -20,7 +21,6 @@ from .link import BridgeLink
 from .source import SourceEnd
 from .transforms import ORIGINAL_HEADER, forwarded_properties, original_of
 
-COUNT_HEADER = "x-delivery-count"
 UNKNOWN_LIMIT_REQUEUES = 2
 """The requeues after which to replace a message, if a policy or the application sets the limit."""
 CONFIRM_TIMEOUT = 5.0
@@ -58,7 +58,7 @@ def _near_their_limit(link: BridgeLink, deliveries: Sequence[Delivery]) -> list[
 
 def _requeues(delivery: Delivery) -> int:
     try:
-        count = (delivery.message.properties.headers or {}).get(COUNT_HEADER)
+        count = (delivery.message.properties.headers or {}).get(DELIVERY_COUNT)
     except MiniBrokerClientError:  # the properties cannot be decoded, or copied
         return 0
     return count if isinstance(count, int) else 0
@@ -85,7 +85,7 @@ def _publish_copies(source: Connection, queue: str, due: Sequence[Delivery]) -> 
 def _copied_properties(delivery: Delivery) -> Mapping[str, Any]:
     message = delivery.message
     key, headers = original_of(message, message.properties.headers or {})
-    copied = {name: value for name, value in headers.items() if name not in {COUNT_HEADER, "CC"}}
+    copied = {name: value for name, value in headers.items() if name not in {DELIVERY_COUNT, "CC"}}
     # The default exchange would route the copy to the queues that `CC` names.
     copied[ORIGINAL_HEADER] = [key, headers.get("CC")]
     return forwarded_properties(message.properties) | {"headers": copied}

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from minibroker.jobs.features import FEATURES, STAND_IN
+from minibroker.jobs.features import STAND_IN, features_of
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
@@ -32,7 +32,7 @@ def has_limit(prefetch: Prefetch) -> bool:
 
 def is_test_broker(server_properties: Mapping[str, Any]) -> bool:
     """Return whether a reader must keep its consumer, so that `settle` can wait for the reader."""
-    return STAND_IN in str(server_properties.get(FEATURES, "")).split()
+    return STAND_IN in features_of(server_properties)
 
 
 def is_private(queue: QueueDeclare) -> bool:

@@ -5,7 +5,7 @@ The code that publishes on the channel uses the same tracker to match returned m
 publish needs an object of its own only if it is mandatory.
 
 The outbox, the bridge and `minibroker replay` each keep their own order of publishes, but all use
-`can_detect_unroutable` before a publish and `outcome_of` after it.
+`has_plugin_delay` before a publish and `outcome_of` after it.
 """
 
 from __future__ import annotations

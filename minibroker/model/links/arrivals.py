@@ -90,7 +90,7 @@ class Arrivals(QueueListener):
         if queue.unacked:
             pieces += [each for each in queue.vhost.unacked_entries() if each.queue is queue]
         numbers = (
-            each.seqs[0] if isinstance(each, Page) else getattr(each, "original_seq", each.seq)
+            each.seqs[0] if isinstance(each, Page) else each.first_seq
             for each in pieces
             if each is not None
         )

@@ -47,6 +47,11 @@ class Entry:
         self.message = message
         self.seq = seq
 
+    @property
+    def first_seq(self) -> int:
+        """The sequence number that identifies the entry across requeues."""
+        return self.seq
+
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.seq} of queue {self.queue.name!r}: {self.message!r}>"
 

@@ -26,7 +26,7 @@ class EntryInfo:
 
 def entry_info(entry: Entry) -> EntryInfo:
     """Describe a delivered entry. The caller need not hold the broker's lock."""
-    queue, seq = entry.queue, getattr(entry, "original_seq", entry.seq)
+    queue, seq = entry.queue, entry.first_seq
     return EntryInfo(
         seq,
         "" if queue.arrivals is None else queue.arrivals.epoch_of(seq),
