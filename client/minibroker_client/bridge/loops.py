@@ -62,7 +62,7 @@ def stamps_of(links: Sequence[BridgeLink]) -> dict[str, str]:
     def ends(link: BridgeLink) -> tuple[object, ...]:
         source, target = link._source_connection(), link._target_connection()
         client_ids = sorted(str(each[0]) for each in mqtt_sessions_of(source))
-        urls = source.parameters.stable_uri(), target.parameters.stable_uri()
+        urls = source.as_uri(), target.as_uri()  # without secrets: each message has the stamp
         return link.queue, link.exchange, client_ids, urls
 
     by_name = {link.name: ends(link) for link in links}

@@ -9,7 +9,7 @@ import pytest
 from minibroker import Broker
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.loops import with_opposites
+from minibroker_client.bridge.loops import stamps_of, with_opposites
 
 from ...support.counting import calls
 from ...support.waiting import wait_until
@@ -124,3 +124,9 @@ def test_a_message_that_an_operator_moves_is_no_loop(near, far, link):
         wait_until(lambda: near.count("in"))
         near.where.contents.move("in", "q")
         wait_until(lambda: far.count("in"))
+
+
+def test_the_stamp_in_a_message_does_not_depend_on_a_secret(link):
+    urls = [f"nats://{token}@127.0.0.1:1" for token in ("one-token", "another")]
+    one, other = (stamps_of([link(target=url)]) for url in urls)
+    assert one == other
