@@ -5,6 +5,7 @@ A crash between the two would lose the job, so no URL for production does this.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
@@ -79,13 +80,24 @@ def _follow_session(session: Any, connection: Any, send: Send) -> None:
     events, sessions = sys.modules["sqlalchemy.event"], sys.modules["sqlalchemy.orm"].Session
     if not events.contains(sessions, "after_commit", _on_commit):
         events.listen(sessions, "after_commit", _on_commit, insert=True)  # before hooks that raise
-    events.listen(connection, "commit", lambda _: _reject_bypass(root, begun))
+    if not events.contains(connection, "commit", _reject_bypass):
+        events.listen(connection, "commit", _reject_bypass)
+        events.listen(connection, "before_cursor_execute", _reject_raw_commit)
+    connection.info[__name__] = root, begun
     _pending.setdefault(innermost, []).append(send)
 
 
-def _reject_bypass(root: Any, begun: Any) -> None:
+def _reject_raw_commit(connection: Any, _cursor: object, statement: str, *_: object) -> None:
+    if re.match(r"(?i)\s*(commit|end)\b", statement):
+        _reject_bypass(connection)
+
+
+def _reject_bypass(connection: Any) -> None:
+    if __name__ not in connection.info:  # it has reconnected
+        return
+    root, begun = connection.info[__name__]
     if root.is_active and begun.is_active:  # a session deactivates `root` before it commits
-        begun.connection.connection.rollback()  # SQLAlchemy assumes this of a failed commit
+        connection.connection.rollback()  # SQLAlchemy assumes this of a failed commit
         raise _unsupported("a connection cannot commit a session's jobs. Call session.commit()")
 
 
