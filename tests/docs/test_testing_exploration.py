@@ -1,4 +1,4 @@
-"""Explores the example of docs/testing/fault-exploration.md with the options that it recommends."""
+"""Explores the example of docs/testing/fault-exploration.md."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from ...testing.explore.baseline import Baseline, open_baseline
 from ...testing.explore.explorer import Explorer, Knowledge
 from ...testing.explore.findings import COMMAND
 from ...testing.explore.options import Options, parse_settings
-from ...testing.explore.proof import SETTLE_REQUEST, add_unproven
+from ...testing.explore.proof import add_unproven
 from ...testing.explore.reasons import ALL_SKIPPED, OWN_FAULTS
 from ...testing.explore.result import Exploration
 from ...testing.explore.summary import Summary, to_record
@@ -85,7 +85,7 @@ def _conclude(
         each.test, each.command = test, command(each.case)
         is_known = not given["case"] and baseline.entry_of(each, result.places) is not None
         each.is_accepted = not each.is_note and (is_known or given["update_baseline"])
-    records = {test: to_record(result, options.pattern_use(), command)}
+    records = {test: to_record(result, options.pattern_use())}
     result.findings += add_unproven(records)
     summary = Summary(
         records, lambda text, **_: print(text), is_verbose=True, is_full=bool(given["case"])
@@ -98,7 +98,7 @@ def _conclude(
         )
     if result.detail:
         print(indent(result.detail, "  "), RESET_HINT, sep="\n")
-    summary.write_warnings(SETTLE_REQUEST)
+    summary.write_warnings()
     if given["update_baseline"]:
         try:
             baseline.update(records)

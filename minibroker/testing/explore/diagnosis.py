@@ -11,6 +11,7 @@ from ..processes.supervised import ApplicationProcess
 from .application import Lost
 from .evidence import EARLY_ACK, Cause, Evidence, name_of
 from .failures import CRASH_CHILDREN
+from .proof import SETTLE_CALL, SETTLE_REQUEST
 from .returning import Missing
 
 REORDERED = (
@@ -21,8 +22,9 @@ NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
 WAITS_LONGER = "If the application is only waiting for its next attempt, raise rerun_timeout"
 DROPPED_IN_OUTAGE = (
     "was not published, and the test saw no error: report the failure to the caller, or keep the "
-    "message and send it later. If the application does either, let the test assert the caller's "
-    "result first, or wait for the message with within="
+    "message and send it later. If the application reports it, assert that result first, such as "
+    "the HTTP status. If it retries in the background, {}. If a job sends stored messages, run "
+    "that job after {}"
 )
 BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
@@ -31,6 +33,12 @@ NOT_RECONNECTED = (
     ". The application had not connected again when the test ended: if it keeps its connection, "
     "check that it reconnects for its next publish"
 )
+
+
+def wait_call(evidence: Evidence) -> str:
+    """Return the assertion that waits until the message of a failed publish has been sent."""
+    key = evidence.trial.target_message.routing_key
+    return f"broker.assert_published(routing_key={key!r}, within=10)"
 
 
 def _supervised(evidence: Evidence) -> str:
@@ -349,7 +357,11 @@ def _abandoned_publish(evidence: Evidence) -> Cause | None:
         )
         return Cause("hang", evidence.place, text)
     if evidence.point.failure.is_outage:
-        return Cause("dropped in an outage", evidence.place, f"{evidence.name} {DROPPED_IN_OUTAGE}")
+        remedies = f"first call {wait_call(evidence)}", SETTLE_CALL
+        if evidence.is_command:
+            remedies = "wait longer for the outcome", SETTLE_REQUEST
+        text = f"{evidence.name} {DROPPED_IN_OUTAGE.format(*remedies)}"
+        return Cause("dropped in an outage", evidence.place, text)
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
         "and retry after a nack or a lost connection, or report the failure to the caller. If the "

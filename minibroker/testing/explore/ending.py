@@ -59,10 +59,13 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
 
 
 def _record_remaining_work(trial: Trial) -> None:
-    if trial.returning is None or trial.application is None or trial.reference is None:
-        return
     end = trial.end
+    if trial.returning is None or trial.application is None or trial.reference is None:
+        end.seconds = monotonic() - trial.start_time
+        return
     with trial.application.broker._model.lock:
+        available = max(trial.target_time, trial.application.broker.faults._downtime._end)
+        end.seconds = monotonic() - available - trial.returning.watch.waited
         end.had_backlog = not _extra_backlog(trial).isdisjoint(
             trial.reference.traffic.consumer_sites
         )
@@ -139,9 +142,7 @@ def _record_state(trial: Trial, application: Application) -> None:
     end.errors = trial.new_errors()
     end.has_delayed_message = any(map(has_pending_deadline, application.vhosts()))
     if trial.returning is not None and trial.reference is not None:
-        end.was_unfinished |= (
-            end.has_delayed_message and not trial.reference.end.has_delayed_message
-        )
+        end.was_unfinished |= trial.has_extra_timer()
         end.missing = end.missing or trial.returning.missing()
         trial.stop_waiting()
 

@@ -25,6 +25,8 @@ from .trial import Trial, Variant
 from .verdict import Facts
 
 EARLY_ACK = "ack before the work"
+REPORT_TIMEOUT = 1.5
+"""The extra seconds in which a test fails if its publisher has reported an error to it."""
 ASGI_ARGUMENTS = frozenset({"scope", "receive", "send"})
 
 
@@ -165,9 +167,8 @@ class Evidence:
 
     def _awaits_timer(self) -> bool:
         """Return whether a message is delayed, and no other is waiting for a consumer."""
-        end, usual = self.trial.end, self.reference.end
-        has_timer = end.has_delayed_message and not usual.has_delayed_message
-        parked = end.parked - usual.parked
+        has_timer = self.trial.has_extra_timer()
+        parked = self.trial.end.parked - self.reference.end.parked
         return bool(has_timer or parked) and self._consumed.isdisjoint(self.extra_backlog - parked)
 
     def _noticed_failed_publish(self) -> bool:
@@ -176,6 +177,9 @@ class Evidence:
         is_repeated = self.duplicates or self.trial.publishes.duplicates
         if not is_unconfirmed or is_repeated or self.trial.inputs:
             return False
+        is_late = self.trial.end.seconds > self.reference.end.seconds + REPORT_TIMEOUT
+        if is_late and self.is_unpublished and not self.is_command:
+            return False  # the test has waited in vain, for example for a spool to be emptied
         silent = self._rerun(Variant.SILENT_LOSS)
         if not silent.trial.has_fired:
             return False

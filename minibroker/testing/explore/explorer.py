@@ -9,7 +9,7 @@ from functools import cache, partial
 from ...processes.group import CAN_FIND_CHILDREN
 from . import proof, reasons
 from .control import CONTROL
-from .diagnosis import diagnose, explain_caller_error
+from .diagnosis import diagnose, explain_caller_error, wait_call
 from .evidence import Cause, Evidence, Run
 from .failures import CRASH_CHILDREN, FAILURES, OUTAGE, Event, Failure, Point
 from .findings import Finding, describe
@@ -24,9 +24,9 @@ NO_RECOVERY = "no recovery"
 NOT_REPLACED = (
     "a connection that outlives the test was never replaced, so this test and later ones now fail "
     "even without a fault: connect again after a lost connection. Until then, set "
-    "shared_connections=False"
+    "shared_connections=False. If a circuit breaker has stayed open, reset it in a fixture"
 )
-INCONCLUSIVE = {Verdict.DELAYED: reasons.DELAYED, Verdict.NOT_RESTARTABLE: reasons.NOT_RESTARTABLE}
+INCONCLUSIVE = {Verdict.DELAYED: proof.DELAYED, Verdict.NOT_RESTARTABLE: proof.NOT_RESTARTABLE}
 
 
 @dataclass(slots=True)
@@ -76,7 +76,7 @@ class Explorer:
             self._repeat_control(only)
         elif self._explore_points(only) and not (only and result.has_problem):
             self._prover.prove(self._prover.controls())
-        result.skipped = +result.skipped
+        result.broken_by = self._reruns.last_fault if self._reruns.is_broken else ""
         result.places = self._reruns.reference.places.labels()
         for each in result.doubts:  # a selected fault says nothing about the other tests
             each.is_note = bool(only) and not is_control
@@ -91,12 +91,9 @@ class Explorer:
         """Rerun the test with each failure. Return whether there was any."""
         result = self._result
         groups = self._similar_points()
-        if only is None and not self._options.outages:
-            groups = self._without_outages(groups)
         for place in sorted(self._unacked_places()):
-            result.skipped[reasons.NO_ACK] += 1
             if only is None and not self._options.excludes_fault("lose-ack"):
-                self._prover.leave_undecided(reasons.NO_ACK, place, "")
+                self._skip_undecided(proof.NO_ACK, place, "")
         if only is not None:
             result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
@@ -118,18 +115,11 @@ class Explorer:
                     continue
                 point = Point(failure, event.place, event.number, label, event.job_seconds or 0)
                 if reason := self._why_omitted(event, failure):
-                    is_counted = self._options.outages or not failure.is_outage
-                    self._result.skipped[reason] += is_counted
+                    self._result.skipped[reason] += 1
                     self._result.open_cases.append(str(point))
                 else:
                     groups.setdefault((number, label), []).append(point)
         return [groups[key] for key in sorted(groups)]
-
-    def _without_outages(self, groups: list[list[Point]]) -> list[list[Point]]:
-        omitted = [str(point) for group in groups for point in group if point.failure.is_outage]
-        self._result.open_cases += omitted
-        self._result.omits_outages = bool(omitted)
-        return [each for each in groups if not each[0].failure.is_outage]
 
     def _unacked_places(self) -> set[str]:
         reference = self._reruns.reference
@@ -163,14 +153,12 @@ class Explorer:
 
     def _explore_point(self, point: Point) -> None:
         """Rerun the test with one failure."""
-        if self._reruns.is_broken:
-            self._result.skipped[reasons.BROKEN_BY_FAULT] += 1
-            self._prover.doubt(proof.BROKEN, point.place, str(point))
-            return
-        run = self._reruns.run(point)
-        if not run.trial.has_fired:
-            self._reruns.is_broken = run.failed and self._reruns.run(None).failed
-            self._result.skipped[reasons.NOT_REACHED] += 1
+        run = None if self._reruns.is_broken else self._reruns.run(point)
+        if run is None or not run.trial.has_fired:
+            if self._reruns.is_broken:
+                self._skip_undecided(proof.BROKEN, point.place, str(point))
+            else:
+                self._result.skipped[reasons.NOT_REACHED] += 1
             return
         if run.failed:
             self._on_failure(point, run)
@@ -188,17 +176,18 @@ class Explorer:
             self._result.skipped[reasons.MISSED_JOB] += 1
         else:
             self._result.explored += 1
-            is_undecided = trial.end.was_unfinished or trial.end.had_pending_duplicate
-            if is_undecided:
-                self._prover.leave_undecided(reasons.BEFORE_REDELIVERY, point.place, str(point))
-            if not trial.end.was_unfinished:
-                self._prover.decided[point] = not is_undecided
+            if trial.end.was_unfinished or trial.end.had_pending_duplicate:
+                doubt = proof.DELAYED if trial.has_extra_timer() else proof.BEFORE_REDELIVERY
+                self._prover.doubt(doubt, point.place, str(point))
+            else:
+                self._prover.decided[point] = True
 
     def _on_failure(self, point: Point, run: Run) -> None:
         evidence = self._evidence(run)
+        skip = partial(self._skip_undecided, place=point.place, case=str(point))
         verdict = decide(facts := evidence.facts())
         if verdict in INCONCLUSIVE:
-            self._skip_failed(point, INCONCLUSIVE[verdict])
+            skip(INCONCLUSIVE[verdict])
             return
         causes = diagnose(evidence) if verdict is Verdict.PROBLEM else []
         if verdict is Verdict.REPORTED:
@@ -208,12 +197,17 @@ class Explorer:
         is_final = not self._reruns.recover()
         if is_final and not facts.has_silent_loss:
             findings = []  # the missing recovery explains the failure
-        if not (is_final or self._is_certain(evidence, findings) or self._recurs(point, verdict)):
-            self._skip_failed(point, reasons.NOT_REPRODUCED)
+        is_confirmed = (
+            is_final or self._is_certain(evidence, findings) or self._recurs(point, verdict)
+        )
+        if self._reruns.is_broken and not (is_final or facts.has_silent_loss or facts.is_down):
+            skip(proof.BROKEN)  # the verdict rests on reruns that the state has spoiled
+        elif not (is_confirmed or self._reruns.is_broken):
+            skip(proof.NOT_REPRODUCED)
+        elif verdict is Verdict.TOO_EARLY and run.trial.end.was_unpublished:
+            skip(proof.LATE_PUBLISH, wait=wait_call(evidence))
         elif verdict is Verdict.TOO_EARLY:
-            self._skip_failed(point, reasons.TOO_EARLY)
-            if self._options.allow_undecided:  # otherwise it is a finding already
-                self._prover.doubt(proof.TOO_EARLY, point.place, str(point))
+            skip(proof.TOO_EARLY)
         else:
             self._prover.decided[point] = False
             self._result.explored += 1
@@ -237,9 +231,9 @@ class Explorer:
         verdicts = (decide(self._evidence(each).facts()) for each in failed)
         return any(each in {verdict, Verdict.PROBLEM, Verdict.TOO_EARLY} for each in verdicts)
 
-    def _skip_failed(self, point: Point, reason: str) -> None:
-        self._result.skipped[reason] += 1
-        self._prover.leave_undecided(reason, point.place, str(point))
+    def _skip_undecided(self, doubt: proof.Doubt, place: str, case: str, wait: str = "") -> None:
+        reason = self._prover.doubt(doubt, place, case, wait)
+        self._result.skipped[reasons.UNDECIDED.format(reason)] += 1
 
     def _record(self, run: Run, finding: Finding) -> None:
         result = self._result

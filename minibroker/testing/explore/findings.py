@@ -14,9 +14,8 @@ from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
 GENERATED_NAME = "generated queue name in"
-UNPROVEN, UNDECIDED = "unproven", "undecided"
-DOUBTS = (UNPROVEN, UNDECIDED)
-"""The causes that are in the tests, and not in the application."""
+UNPROVEN = "unproven"
+"""The cause that is in the tests, and not in the application."""
 COMMAND = "$ "
 """The start of the name of a test that is a whole command, and not one of pytest."""
 WIDTH = 100
@@ -99,7 +98,7 @@ def by_cause(findings: Iterable[Finding]) -> list[list[Finding]]:
 
 def _opening(finding: Finding) -> list[str]:
     """Return the lines with the cause, the application's exception and the fault."""
-    if finding.cause in DOUBTS:
+    if finding.cause == UNPROVEN:
         return _paragraph(f"Reason: {finding.fault}") + _paragraph(f"To fix: {finding.text}.")
     text = _paragraph(f"{'Result' if finding.is_note else 'Likely cause'}: {finding.text}.")
     return [*text, *finding.errors, *_paragraph(f"Fault: {finding.fault}")]
@@ -108,17 +107,17 @@ def _opening(finding: Finding) -> list[str]:
 def format_report(
     title: str, group: list[Finding], max_tests: int | None = None, is_full: bool = False
 ) -> str:
-    """Format the findings of one cause. The first is the example."""
+    """Format the findings of one cause. The first is the example, or the first of each remedy."""
     first = group[0]
     subjects = ", ".join(dict.fromkeys(each.subject for each in group))
-    lines = [
-        *_opening(first),
-        *([clip(f"Connection opened by: {first.site}")] if first.site else []),
-        *(first.details if is_full else first.brief),
-        f"Rerun: {first.command}",
-    ]
-    if first.other_cases:
-        lines += _paragraph(f"Same cause: {', '.join(first.other_cases)}")
+    by_remedy = {each.text: each for each in reversed(group)} if first.cause == UNPROVEN else {}
+    lines = []
+    for each in [it for it in group if by_remedy.get(it.text, first) is it]:
+        lines += _opening(each)
+        lines += [clip(f"Connection opened by: {each.site}")] if each.site else []
+        lines += [*(each.details if is_full else each.brief), f"Rerun: {each.command}"]
+        if each.other_cases:
+            lines += _paragraph(f"Same cause: {', '.join(each.other_cases)}")
     tests = [it for it in dict.fromkeys(each.test for each in group) if not it.startswith(COMMAND)]
     if tests:
         lines += [f"Affects {pluralize(tests, 'test')}:", *(f"  {it}" for it in tests[:max_tests])]

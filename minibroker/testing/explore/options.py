@@ -16,6 +16,11 @@ from ..waiting.activity import matches_any
 from .failures import FAILURE_NAMES, is_control_traffic
 
 LISTS = ("exclude_connections", "exclude_queues", "exclude_faults", "include_connections")
+REMOVED = {
+    "outages": "outages are always explored: remove it, or write exclude_faults=['outage']",
+    "allow_undecided": "a fault that no test decides always fails the run: remove it, or accept "
+    "the finding with a baseline, exclude_faults or exclude_queues",
+}
 
 
 @dataclass(slots=True, kw_only=True)
@@ -29,8 +34,6 @@ class Options:
     shared_connections: bool | None = None
     exactly_once: bool = False
     allow_publish_errors: bool = True
-    allow_undecided: bool = True
-    outages: bool = False
     supervised: bool = False
     reconnect_timeout: float = 12.0
     restart_downtime: float = 0.5
@@ -43,7 +46,9 @@ class Options:
     def parse(cls, given: Mapping[str, Any]) -> Options:
         """Create the options from a marker's arguments. Raises ValueError or TypeError."""
         known = [each.name for each in fields(cls) if each.init]
-        for name in given.keys() - known:
+        for name in sorted(given.keys() - known):
+            if name in REMOVED:
+                raise ValueError(f"the option {name} no longer exists, because {REMOVED[name]}")
             raise ValueError(f"unknown argument {name!r}{list_choices(name, known)}")
         options = cls(**given)
         for name in LISTS:

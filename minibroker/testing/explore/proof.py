@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from .control import Control, control_case
 from .failures import Point
-from .findings import UNDECIDED, UNPROVEN, Finding, subject_of
+from .findings import UNPROVEN, Finding, subject_of
 from .reruns import Reruns
 from .result import Exploration
 
@@ -21,30 +21,52 @@ class Doubt(NamedTuple):
 
     text: str
     in_pytest: str
-    for_command: str
+    for_command: str = ""
+    """The remedy for a test command, if it differs."""
 
 
 SETTLE_CALL, SETTLE_REQUEST = "broker.settle()", "POST $MINIBROKER_TEST_CONTROL_URL/settle"
 FRESH_FIXTURES = "keep the application's state in function-scoped fixtures"
 RESET = "pass --reset COMMAND to clear the application's files and database before each run"
-IN_TESTS = "The tests are the cause, not the application"
 OR_EXCLUDE = "If the messages do not matter, list the queue in exclude_queues"
 
 BLIND = Doubt(
-    f"{IN_TESTS}: they also pass if every message of this queue is discarded.",
+    "it also passes if every message of the queue is discarded",
     f"assert the effect of a message in one test, and {FRESH_FIXTURES}. {OR_EXCLUDE}",
     f"{RESET}, and assert the effect of a message. {OR_EXCLUDE}",
 )
-TOO_EARLY = Doubt(
-    f"{IN_TESTS}: they failed before it had recovered from the fault.",
-    f"call {SETTLE_CALL} before the assertions, or wait longer",
-    f"wait longer before the assertions, for example with {SETTLE_REQUEST}",
+NO_ACK = Doubt(
+    "it ended before the consumer's ack, so a lost ack and a crash could not be tried",
+    f"call {SETTLE_CALL} before the assertions",
+    f"send {SETTLE_REQUEST} before the assertions",
 )
-UNREPEATABLE = Doubt(f"{IN_TESTS}: they fail a second run without a fault.", FRESH_FIXTURES, RESET)
+BEFORE_REDELIVERY = NO_ACK._replace(
+    text="it ended before the redelivery, so it could not notice a duplicate"
+)
+TOO_EARLY = NO_ACK._replace(text="it failed before the application had recovered from the fault")
+LATE_PUBLISH = Doubt(
+    "it failed before the application had published the message again",
+    "call {wait} before the other assertions",
+    "wait longer for the outcome",
+)
+DELAYED = Doubt(
+    "it ended while the application was delaying a message after the fault",
+    f"advance the clock past that delay, and call {SETTLE_CALL} before the assertions",
+    "wait longer than that delay before the assertions",
+)
+NOT_RESTARTABLE = Doubt(
+    "its consumer could not be started again",
+    "run the consumer with broker_consumer, as a function that can be called a second time",
+)
+NOT_REPRODUCED = Doubt(
+    "it failed once with the fault, but not again", "look for a race in the test or its handlers"
+)
+UNREPEATABLE = Doubt("it fails a second run without a fault", FRESH_FIXTURES, RESET)
 BROKEN = Doubt(
-    "After an earlier fault, the tests fail even without one.",
-    f"fix the other findings, and {FRESH_FIXTURES}",
-    f"fix the other findings, and {RESET}",
+    "it fails even without a fault since {culprit}, which has left state behind, such as an open "
+    "circuit breaker or a closed connection",
+    "reset that state in a function-scoped fixture, and fix any other findings",
+    f"{RESET}, and fix any other findings",
 )
 
 
@@ -93,20 +115,16 @@ class Prover:
         self.doubt(BLIND, place, case)
         return False
 
-    def doubt(self, doubt: Doubt, place: str, case: str) -> None:
-        """Record the finding that is reported unless another test decides a case."""
-        advice = doubt.for_command if self._reruns.is_command else doubt.in_pytest
-        found = Finding(UNPROVEN, self._subject(place), "", False, case, doubt.text, advice)
+    def doubt(self, doubt: Doubt, place: str, case: str, wait: str = "") -> str:
+        """Record the finding that counts unless another test decides a case. Return its reason."""
+        reason = doubt.text.format(culprit=self._reruns.last_fault)
+        advice = (self._reruns.is_command and doubt.for_command) or doubt.in_pytest
+        text = f"The test cannot decide this, because {reason}."
+        found = Finding(
+            UNPROVEN, self._subject(place), "", False, case, text, advice.format(wait=wait)
+        )
         self._result.doubts.append(found)
-
-    def leave_undecided(self, reason: str, place: str, case: str) -> None:
-        """Record a case at which the test's result proves nothing, and fail it if required."""
-        self._result.undecided.append((case, reason))
-        if not self._reruns.reference.options.allow_undecided:
-            settle = SETTLE_REQUEST if self._reruns.is_command else SETTLE_CALL
-            why, _, advice = reason.format(settle).partition(": ")
-            subject = self._subject(place)
-            self._result.add(Finding(UNDECIDED, subject, "", False, case, f"{why}.", advice))
+        return reason
 
     def _subject(self, place: str) -> str:
         reference = self._reruns.reference
@@ -115,8 +133,11 @@ class Prover:
 
 
 def proof_key(subject: str, case: str) -> str:
-    """Return the key that the cases of one fault in one queue have in all tests."""
-    return f"{case.partition(':')[0]}:{subject}"
+    """Return the key that the cases of one fault in one queue have in all tests.
+
+    The case is empty if the test has ended before an ack.
+    """
+    return f"{case.partition(':')[0] or 'lose-ack'}:{subject}"
 
 
 def proven_in(records: Mapping[str, Mapping[str, Any]]) -> set[str]:
@@ -125,14 +146,15 @@ def proven_in(records: Mapping[str, Mapping[str, Any]]) -> set[str]:
 
 
 def add_unproven(records: Mapping[str, Mapping[str, Any]]) -> list[Finding]:
-    """Add the remaining doubts to the findings, one for each test and queue, and return them."""
+    """Add the remaining doubts to the findings, by test, queue and reason, and return them."""
     proven = proven_in(records)
     found: list[Finding] = []
     for record in records.values():
-        by_subject: dict[str, dict[str, Any]] = {}
+        distinct: dict[tuple[str, str], dict[str, Any]] = {}
         for each in record["doubts"]:
             if proof_key(each["subject"], each["case"]) not in proven:
-                by_subject.setdefault(each["subject"], each)
-        record["findings"].extend(by_subject.values())
-        found += (Finding(**each) for each in by_subject.values())
+                first = distinct.setdefault((each["subject"], each["fault"]), each)
+                first["other_cases"] += [each["case"]] * (first is not each)
+        record["findings"].extend(distinct.values())
+        found += (Finding(**each) for each in distinct.values())
     return found

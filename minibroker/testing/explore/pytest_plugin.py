@@ -56,8 +56,13 @@ ON_REAL_BROKER = "a real broker has no faults"
 INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER, NEVER_RECOVERS)
 """The obstacles that do not fail a test with the marker."""
 AFTER_RERUNS = (
-    "Tests in this process were run several times. If this failure occurs only with exploration, "
-    f"it may depend on state that such a test changes: mark that test with {MARKER}(skip=True)."
+    "Earlier tests were run again with faults. If this failure occurs only with exploration, they "
+    "have left state behind, such as an open circuit breaker: reset it in a function-scoped "
+    f"fixture, or mark the earlier test with {MARKER}(skip=True)."
+)
+AFTER_BROKEN = (
+    "The fault {} in {} has left state behind, such as an open circuit breaker, which probably "
+    "fails this test too: reset it in a function-scoped fixture."
 )
 PROGRESS_INTERVAL = 5.0
 """Seconds between lines about the progress, unless pytest is verbose."""
@@ -103,7 +108,9 @@ class ExplorationPlugin:
         self._config = config
         self._runner: ItemRunner | None = None
         self._records: dict[str, dict[str, Any]] = {}
-        self._has_rerun = self._is_postponing = False
+        self._is_postponing = False
+        self._remark = ""
+        """The explanation for the failure of a later test, once a test has been run again."""
         self._second_pass_output = ""
         self._known = Knowledge()
         self._start = self._last_progress = monotonic()
@@ -137,13 +144,13 @@ class ExplorationPlugin:
         finally:
             self._runner = None
         if item.stash[IS_RERUN]:
-            self._has_rerun = True
+            self._remark = self._remark or AFTER_RERUNS
             collect_garbage()
         if (failed := runner.finish(nextitem)) is not None and not reports[-1].failed:
             reports[-1] = failed
         for report in reports:
-            if report.failed and self._has_rerun and not hasattr(report, EXPLORATION):
-                report.sections.append(("fault exploration", AFTER_RERUNS))
+            if report.failed and self._remark and not hasattr(report, EXPLORATION):
+                report.sections.append(("fault exploration", self._remark))
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
         return True
@@ -162,6 +169,8 @@ class ExplorationPlugin:
             on_progress = partial(self._show_progress, item)
             explorer = Explorer(first, runner.run, self._known, on_progress)
             result = explorer.explore(only, runner.prepare_reruns(first.trial))
+        if result.broken_by:
+            self._remark = AFTER_BROKEN.format(result.broken_by, item.nodeid)
         self._handle_no_recovery(result)
         if not (result.obstacle or result.explored):
             result.obstacle = result.notice or ALL_SKIPPED
@@ -173,8 +182,7 @@ class ExplorationPlugin:
             call.outcome = "failed"
             call.longrepr = f"no fault was explored in this test, because {result.obstacle}"
         if result.obstacle != NO_BROKER:
-            record = to_record(result, options.pattern_use(), partial(_command, item))
-            setattr(call, EXPLORATION, record)
+            setattr(call, EXPLORATION, to_record(result, options.pattern_use()))
             first.reports[-1].user_properties += properties_of(result)
         return first.reports
 

@@ -9,8 +9,7 @@ from typing import Any
 
 from ..formatting import pluralize
 from ..plugin_state import CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
-from .findings import UNDECIDED, UNPROVEN, Finding
-from .proof import SETTLE_CALL
+from .findings import UNPROVEN, Finding
 from .pytest_baseline import load_baseline
 from .summary import Summary, findings_in
 
@@ -54,7 +53,7 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     summary.write_counts(results, f" in {tests}", "" if reports else reason)
     is_partial = config.getoption("keyword") or config.getoption("file_or_dir")
     is_checked = not (is_partial and config.getini("minibroker_explore_options"))
-    summary.write_warnings(SETTLE_CALL, is_checked)
+    summary.write_warnings(is_checked)
     waited = summary.total("reconnect_seconds")
     if waited > max(SLOW_RECONNECTS, summary.total("seconds") / 2):
         terminal.line(RECONNECT_HINT.format(waited))
@@ -67,8 +66,6 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     }:
         by_id = {each.nodeid: each for each in reports}
         terminal.stats[UNPROVEN] = [by_id[each] for each in unproven.values()]
-    if undecided := [each for each in reports if getattr(each, EXPLORATION)["undecided"]]:
-        terminal.stats[UNDECIDED] = undecided
     if not reports:
         terminal.stats["not explored"] = list(terminal.stats.get("passed", ()))
     getattr(terminal, "_set_main_color", lambda: None)()  # adds these counts to the last line

@@ -1,4 +1,4 @@
-"""The reasons why a point is skipped or undecided, and why a test is not explored."""
+"""The reasons why a point is skipped, and why a test is not explored."""
 
 from __future__ import annotations
 
@@ -29,28 +29,7 @@ MISSED_JOB = (
 )
 SURVIVED_CRASH = "the crash could not end the work of {}"
 NOT_REACHED = "the event did not occur in the rerun, or the fault did not take effect"
-BROKEN_BY_FAULT = "an earlier fault has left state behind that fails the test"
-
-# -- undecided points: each text has a reason and, after a colon, the remedy
-
-BEFORE_REDELIVERY = (
-    "the test ended before the redelivery, so it could not notice a duplicate: wait with {}, "
-    "advance the clock past a retry delay, or shorten the consumer's reconnect delay"
-)
-NO_ACK = (
-    "the test ended before the consumer's ack, so a lost ack and a crash were not explored: call "
-    "settle before the assertions"
-)
-TOO_EARLY = "the test failed before the application had recovered: wait longer for the outcome"
-DELAYED = (
-    "the test failed while the application was delaying a message after the fault: advance the "
-    "clock past that delay"
-)
-NOT_RESTARTABLE = (
-    "the consumer could not be started again: run it with broker_consumer, as a function that "
-    "can be called a second time"
-)
-NOT_REPRODUCED = "the test failed once, but not again: look for a race in the test or its handlers"
+UNDECIDED = "undecided in its test, because {}"
 
 # -- unexplored tests
 

@@ -34,7 +34,9 @@ class Reruns:
         """The start of a progress line, such as "2/7 "."""
         self.is_broken = False
         """Whether the test now fails without a fault, so that no rerun can show anything."""
-        self._needs_recovery = False
+        self.last_fault = "an earlier run"
+        """The case of the latest rerun whose fault has fired."""
+        self._needs_recovery, self._has_recovered = False, True
         self.killable: Killable | None = None
         """The value of `Trial.killable` for all reruns except the controls."""
 
@@ -65,7 +67,18 @@ class Reruns:
         return None
 
     def run(self, point: Point | None, variant: Variant | None = None) -> Run:
-        """Rerun the test with the failure of a point, or without one for `None`."""
+        """Rerun the test with the failure of a point, or without one for `None`.
+
+        If it fails before the fault, an earlier one may have left state behind. That state may
+        also have expired in the meantime, as in a circuit breaker.
+        """
+        run = self._run_point(point, variant)
+        if point is None or run.trial.has_fired or not run.failed or self.is_broken:
+            return run
+        self.is_broken = self.run(None).failed
+        return run if self.is_broken else self._run_point(point, variant)
+
+    def _run_point(self, point: Point | None, variant: Variant | None) -> Run:
         if point is None or not point.failure.interrupts_job:
             return self._run_once(point, variant, 0)
         *earlier, last = (moment * point.job_seconds for moment in KILL_MOMENTS)
@@ -87,14 +100,15 @@ class Reruns:
         return run
 
     def recover(self) -> bool:
-        """Let a pool replace a connection that a fault has closed. Return whether the test passes.
+        """Let a pool replace a connection that a fault has closed. Return whether it has.
 
         Otherwise the closed connection would fail the next rerun, or the next test.
         """
         if self._needs_recovery:
             self._needs_recovery = False
             self.is_broken = all(self.run(None).failed for _ in range(RECOVERY_RUNS))
-        return not self.is_broken
+            self._has_recovered = not self.is_broken
+        return self._has_recovered
 
     def _may_have_hit_pool(self, trial: Trial) -> bool:
         application, usual = trial.application, self.reference.application
@@ -118,6 +132,8 @@ class Reruns:
         self._on_progress(description)
         run = self._rerun(trial)
         self._needs_recovery = self._may_have_hit_pool(trial)
+        if trial.has_fired and not self.is_broken:
+            self.last_fault = str(trial.point)
         result.reruns += 1
         result.seconds += monotonic() - began
         result.reconnect_seconds += 0 if trial.returning is None else trial.returning.watch.waited

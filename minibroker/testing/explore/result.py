@@ -17,12 +17,10 @@ class Exploration:
     reruns: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
     """The number of points that were skipped, by reason."""
-    undecided: list[tuple[str, str]] = field(default_factory=list)
-    """The cases at which the test's result proves nothing, each with its reason."""
     open_cases: list[str] = field(default_factory=list)
     """The cases that are not known to pass, without those between the ends of similar points."""
-    omits_outages: bool = False
-    """Whether `outages=True` would explore further points."""
+    broken_by: str = ""
+    """The case after which the test fails even without a fault, if there is one."""
     places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     proven: list[str] = field(default_factory=list)

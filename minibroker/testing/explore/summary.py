@@ -9,26 +9,18 @@ from typing import Any
 
 from ..formatting import pluralize
 from .baseline import Baseline
-from .findings import DOUBTS, UNPROVEN, Finding, by_cause, format_report
-from .reasons import BEFORE_REDELIVERY
+from .findings import UNPROVEN, Finding, by_cause, format_report
 from .result import Exploration
 
 MAX_LISTED = 3
 """The items in a list of the summary, unless it is verbose."""
-NO_OUTAGES = (
-    "no outage was explored: set outages=True to find a publisher that drops messages while the "
-    "broker is down"
-)
 
 
-def to_record(
-    result: Exploration, patterns: dict[str, bool], command: Callable[[str], str]
-) -> dict[str, Any]:
+def to_record(result: Exploration, patterns: dict[str, bool]) -> dict[str, Any]:
     """Return the data for the summary, in types that pytest-xdist can send."""
     copied = (
         "explored",
         "reruns",
-        "omits_outages",
         "open_cases",
         "places",
         "proven",
@@ -43,7 +35,6 @@ def to_record(
         "findings": list(map(asdict, result.findings)),
         "doubts": list(map(asdict, result.doubts)),
         "skipped": dict(result.skipped),
-        "undecided": [[reason, command(case)] for case, reason in result.undecided],
         "patterns": patterns,
     }
 
@@ -73,8 +64,8 @@ class Summary:
         """Write one report for each cause, and return the counts of the reports."""
         findings = [it for each in self.records.values() for it in findings_in(each)]
         failing = [each for each in findings if each.is_problem]
-        problems = by_cause(each for each in failing if each.cause not in DOUBTS)
-        doubts = by_cause(each for each in failing if each.cause in DOUBTS)
+        problems = by_cause(each for each in failing if each.cause != UNPROVEN)
+        doubts = by_cause(each for each in failing if each.cause == UNPROVEN)
         notes = by_cause(each for each in findings if each.is_note)
         accepted = by_cause(each for each in findings if each.is_accepted)
         max_tests = None if self.is_verbose else MAX_LISTED
@@ -84,10 +75,7 @@ class Summary:
             self.line(format_report("Note:", group, max_tests, self.is_full) + "\n")
         if (problems or notes) and not self.is_full:
             self.line("For the full output, use the Rerun command of a report.")
-        undecided = sum(len(each["undecided"]) for each in self.records.values())
-        counts = [f"{pluralize(problems, 'problem')} found"] * bool(problems)
-        counts += [f"{pluralize(undecided, 'point')} undecided"] * bool(undecided)
-        counts = counts or ["no problem found"]
+        counts = [f"{pluralize(problems, 'problem') if problems else 'no problem'} found"]
         counts += [f"{len(accepted)} accepted"] * bool(accepted)
         counts += [pluralize(notes, "note")] * bool(notes)
         queues = {each.subject for each in findings if each.cause == UNPROVEN}
@@ -115,12 +103,6 @@ class Summary:
             self.line(f"nothing was explored{why_nothing}", red=True, bold=True)
         for reason, count in skipped.most_common():
             self.line(f"  {count} skipped: {reason}")
-            self.write_list([f"  {command}" for command in self._undecided_for(reason)])
-
-    def _undecided_for(self, reason: str) -> list[str]:
-        """Return the commands that rerun the cases which are undecided for one reason."""
-        pairs = (pair for each in self.records.values() for pair in each["undecided"])
-        return [command for why, command in pairs if why == reason]
 
     def write_list(self, items: Sequence[str]) -> None:
         """Write the first items of a list, or all of them in a verbose summary."""
@@ -130,15 +112,9 @@ class Summary:
         if len(shown) < len(items):
             self.line(f"  ... and {len(items) - len(shown)} more; -v lists all")
 
-    def write_warnings(self, settle_call: str, checks_patterns: bool = True) -> None:
-        """Name the gaps of the exploration, and the patterns and cases that match nothing."""
+    def write_warnings(self, checks_patterns: bool = True) -> None:
+        """Name the patterns and cases that match nothing."""
         records = self.records.values()
-        if commands := self._undecided_for(BEFORE_REDELIVERY):
-            reason = BEFORE_REDELIVERY.format(settle_call)
-            self.line(f"At {pluralize(commands, 'point')}, {reason}.", yellow=True)
-            self.write_list(commands)
-        if self.total("omits_outages"):
-            self.line(NO_OUTAGES)
         patterns = [
             pair for each in records for pair in each["patterns"].items() if checks_patterns
         ]

@@ -67,6 +67,8 @@ class EndState:
     """The processes that have exited after the fault, and not as they do without it."""
     had_backlog: bool = False
     """Whether the consumers had more messages left than usual when the test function ended."""
+    seconds: float = 0.0
+    """The duration of the test function; after a fault, since the broker was available again."""
     was_unpublished: bool = False
     """Whether the discarded publish had not been repeated when the test function ended."""
     was_unfinished: bool = False
@@ -137,7 +139,7 @@ class Trial:
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
-        self.target_time = 0.0
+        self.start_time = self.target_time = 0.0
         self.output_sizes: dict[Command, int] = {}
         """The size of each application's output at the fault."""
         self.has_withheld_message = False
@@ -226,6 +228,7 @@ class Trial:
             self._fault_counts[broker] = min(before, broker.faults.count)  # `empty` resets it
         self.first_publishes = FirstPublishes(self.applications.values())
         self.is_active = self._has_begun = True
+        self.start_time = monotonic()
 
     def deactivate(self) -> None:
         """Stop counting events, because the test function has ended."""
@@ -419,6 +422,11 @@ class Trial:
         assert self.point is not None
         key = "delivery", self.point.place
         return self._counts[key] > self.reference._counts[key]
+
+    def has_extra_timer(self) -> bool:
+        """Return whether a message was delayed at the end, unlike in the run without the fault."""
+        assert self.reference is not None
+        return self.end.has_delayed_message and not self.reference.end.has_delayed_message
 
     def is_unpublished(self) -> bool:
         """Return whether the fault discarded a publish, and the application has not repeated it."""

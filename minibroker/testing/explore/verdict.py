@@ -19,9 +19,9 @@ class Verdict(Enum):
     TOO_EARLY = auto()
     """The test did not wait for the recovery, so another test must decide this fault."""
     DELAYED = auto()
-    """The point is skipped, because the outcome depends on a timer."""
+    """The point is undecided, because the outcome depends on a timer."""
     NOT_RESTARTABLE = auto()
-    """The point is skipped, because the test kit cannot complete the fault."""
+    """The point is undecided, because the test kit cannot complete the fault."""
 
 
 @dataclass(slots=True, kw_only=True)

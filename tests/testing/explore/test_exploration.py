@@ -69,7 +69,7 @@ class TestPoints:
             """
         )
         result.assert_outcomes(passed=2)
-        result.stdout.fnmatch_lines(["44 points explored in 2 tests (50 reruns), 319 skipped*"])
+        result.stdout.fnmatch_lines(["48 points explored in 2 tests (54 reruns), 348 skipped*"])
 
     def test_fixtures_are_fresh_but_wider_ones_are_set_up_once(self, explore):
         result = explore(
@@ -90,7 +90,7 @@ class TestPoints:
             """
         )
         result.assert_outcomes(passed=1, errors=1)
-        result.stdout.fnmatch_lines(["*torn down after [[]'set up'[]]", "4 points explored*"])
+        result.stdout.fnmatch_lines(["*torn down after [[]'set up'[]]", "6 points explored*"])
 
     def test_own_set_up_and_checks_are_not_affected(self, explore):
         result = explore(
@@ -115,7 +115,7 @@ class TestPoints:
         )
         result.assert_outcomes(passed=1)
         result.stdout.fnmatch_lines(
-            ["8 points explored in 1 test*", "*4 skipped: the event occurs in a fixture*"]
+            ["9 points explored in 1 test*", "*5 skipped: the event occurs in a fixture*"]
         )
 
     @pytest.mark.sample(2)
@@ -568,7 +568,7 @@ class TestNothingExplored:
 
 @pytest.mark.integration
 class TestUndecided:
-    def test_failure_that_cannot_be_reproduced_is_only_listed(self, explore):
+    def test_failure_that_cannot_be_reproduced_is_undecided(self, explore):
         result = explore(
             """
             runs = []
@@ -581,7 +581,7 @@ class TestUndecided:
         )
         result.assert_outcomes(passed=1)
         result.stdout.fnmatch_lines(
-            ["*1 skipped: the test failed once*", "*=lose-publish:orders:1"]
+            ["1. unproven (orders)", "*it failed once*", "*=lose-publish:orders:1"]
         )
 
     def test_test_that_does_not_wait_for_the_reconnect_is_not_blamed(self, explore):
@@ -611,8 +611,8 @@ class TestUndecided:
                 assert handled.is_set()
             """
         )
-        result.stdout.fnmatch_lines(["*1 skipped: the test failed before the application had*"])
-        result.stdout.fnmatch_lines(["1. unproven (orders)", "*tests are the cause*", "*settle()*"])
+        result.stdout.fnmatch_lines(["*1 skipped: undecided*before the application had*"])
+        result.stdout.fnmatch_lines(["1. unproven (orders)", "*test cannot decide*", "*settle()*"])
 
     def test_pass_before_the_redelivery_is_reported(self, explore):
         tests = """
@@ -635,7 +635,7 @@ class TestUndecided:
                 assert charges == [7]
         """
         result = explore(tests, "--minibroker-case=lose-ack:orders:1")
-        result.stdout.fnmatch_lines(["*: 1 point undecided*", "At 1 point, the test ended before*"])
+        result.stdout.fnmatch_lines(["Note: unproven (orders)", "*ended before the redelivery*"])
 
 
 @pytest.mark.integration

@@ -1,4 +1,4 @@
-"""`outages=True` finds a publisher that drops messages while the broker is unreachable."""
+"""Exploration finds a publisher that drops messages while the broker is unreachable."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ TEST = """
         it.stop.set()
         it.spool.is_alive() and it.spool.join()
 
-    @pytest.mark.broker_explore(outages={outages}, restart_downtime=0.2, exclude_faults=["restart"])
+    @pytest.mark.broker_explore(restart_downtime=0.2, exclude_faults=["restart"])
     def test_it(broker, {fixture}):
         assert {shop}.{method}()
         broker.assert_queue("orders", ready=1{within})
@@ -84,11 +84,9 @@ def explore_shop(explore, pytester, monkeypatch):
     pytester.makepyfile(app_shop=SHOP)
     monkeypatch.setattr("minibroker.testing.explore.ending.EXIT_TIMEOUT", 0)
 
-    def run(method, *arguments, outages=True, in_test=False, within="", **options):
+    def run(method, *arguments, in_test=False, within="", **options):
         fixture, shop = ("", "shop.Shop(broker.url)") if in_test else ("created", "created")
-        tests = TEST.format(
-            method=method, outages=outages, fixture=fixture, shop=shop, within=within
-        )
+        tests = TEST.format(method=method, fixture=fixture, shop=shop, within=within)
         return explore(tests, "-Wignore", *arguments, **options)
 
     return run
@@ -115,17 +113,108 @@ def test_only_a_silent_drop_is_a_problem(explore_shop, method, arguments, faults
     result = explore_shop(method, **arguments)
     assert (result.ret, dropped_in(result)) == (bool(faults), faults)
     result.stdout.fnmatch_lines(["5 points explored*"])
-    result.stdout.no_fnmatch_line("no outage was explored*")
     assert ("Note: error when connecting" in result.stdout.str()) == ("in_test" in arguments)
 
 
-def test_outages_are_omitted_by_default_but_their_findings_stay_accepted(explore_shop):
-    assert explore_shop("retries_once", option="--minibroker-update-baseline").ret == 0
-    result = explore_shop("retries_once", outages=False)
-    result.stdout.fnmatch_lines(["3 points explored*", "no outage was explored*outages=True*"])
-    result.stdout.no_fnmatch_line("fixed;*")
-    selected = explore_shop("retries_once", "--minibroker-case=outage:orders:1", outages=False)
-    selected.assert_outcomes(failed=1)
+@pytest.mark.parametrize(
+    ("option", "remedy"),
+    [("outages=True", "exclude_faults"), ("allow_undecided=False", "baseline")],
+)
+def test_removed_option_names_what_to_write_instead(explore, option, remedy):
+    text = f"*the option {option.partition('=')[0]} no longer exists*remove it*{remedy}*"
+    explore(f"@pytest.mark.broker_explore({option})\ndef test_it(): pass").stdout.fnmatch_lines(
+        [text]
+    )
+    explore("", f"-ominibroker_explore_options={option}").stderr.fnmatch_lines([text])
+
+
+RESILIENT = """
+import threading, time
+from contextlib import suppress
+from minibroker_client.exceptions import MiniBrokerClientError
+from service import send
+
+spool, failures = [], []
+
+def attempt(target):
+    with suppress(MiniBrokerClientError):
+        return send(target, 7) or True
+
+def stores(target):
+    attempt(target) or spool.append(7)
+    return 201
+
+def flush(target):
+    while spool and attempt(target):
+        spool.pop()
+
+def retries(target):
+    def again():
+        while not attempt(target):
+            time.sleep(0.01)
+
+    attempt(target) or threading.Timer(0.3, again).start()
+    return 201
+
+def reports(target):
+    return 201 if attempt(target) else 503
+
+def has_breaker(target):
+    if failures or not attempt(target):
+        failures.append(1)
+        return 503
+    return 201
+"""
+CORRECT = """
+    import app_shop as shop
+
+    @pytest.fixture(autouse=True)
+    def state():
+        shop.spool.clear(), {reset}
+
+    @pytest.mark.broker_explore(restart_downtime=0.1, exclude_faults=["lose", "nack"])
+    def test_it(broker):
+        status = shop.{function}(broker)
+        {line}
+        broker.assert_queue("orders", ready=1)
+"""
+STATUS, WAIT = "assert status == 201", "broker.assert_published(routing_key='orders', within=10)"
+FLUSH, RESET = "broker.settle(), shop.flush(broker)", "shop.failures.clear()"
+
+
+@pytest.mark.parametrize(
+    ("function", "before", "advice", "change"),
+    [
+        ("reports", "", "assert that result first", {"line": STATUS}),
+        ("retries", "", f"call {WAIT} before the other assertions", {"line": WAIT}),
+        ("stores", "", "run that job after broker.settle()", {"line": FLUSH}),
+        ("has_breaker", STATUS, "since outage:orders:1, which has left state", {"reset": RESET}),
+    ],
+)
+def test_correct_publisher_passes_after_the_change_that_the_report_names(
+    explore, pytester, function, before, advice, change
+):
+    pytester.makepyfile(app_shop=RESILIENT)
+    fields = {"function": function, "line": before, "reset": ""}
+    result = explore(CORRECT.format(**fields))
+    assert result.ret == 1
+    assert advice in " ".join(result.stdout.str().split())
+    assert explore(CORRECT.format(**fields | change)).ret == 0
+
+
+def test_wait_for_a_spool_that_is_never_sent_is_no_reported_error(explore, pytester, monkeypatch):
+    pytester.makepyfile(app_shop=RESILIENT)
+    monkeypatch.setattr("minibroker.testing.explore.evidence.REPORT_TIMEOUT", -10)
+    tests = CORRECT.format(function="stores", line="assert not shop.spool", reset="")
+    assert dropped_in(explore(tests, "--minibroker-case=outage:orders:1")) == ["outage"]
+
+
+def test_later_failure_names_the_fault_that_left_state_behind(explore, pytester):
+    pytester.makepyfile(app_shop=RESILIENT)
+    later = "\n    def test_later(broker):\n        assert shop.has_breaker(broker) == 201\n"
+    result = explore(CORRECT.format(function="has_breaker", line=STATUS, reset="") + later)
+    result.stdout.fnmatch_lines(["The fault outage:orders:1 in *test_it has left state behind*"])
+    result.stdout.no_fnmatch_line("*dropped in an outage*")
 
 
 def test_pooled_connection_that_earlier_faults_have_replaced_is_cut_off(explore, pytester):
@@ -135,7 +224,7 @@ def test_pooled_connection_that_earlier_faults_have_replaced_is_cut_off(explore,
     tests = """
         import app_shop as shop
 
-        @pytest.mark.broker_explore(outages=True, exclude_faults=["restart", "outage-in-*"])
+        @pytest.mark.broker_explore(exclude_faults=["restart", "outage-in-*"])
         def test_it(broker_server):
             shop.get(broker_server.url)
             assert shop.pool[0].skips_while_down()
@@ -155,7 +244,7 @@ def test_pooled_connection_that_earlier_faults_have_replaced_is_cut_off(explore,
 )
 def test_outage_does_not_prevent_the_start_of_a_consumer(explore, start, faults):
     tests = f"""
-        @pytest.mark.broker_explore(outages=True, exclude_faults=["lose", "nack", "re*", "crash"])
+        @pytest.mark.broker_explore(exclude_faults=["lose", "nack", "re*", "crash"])
         def test_it(broker, start, put, request):
             def unsupervised():
                 request.addfinalizer((stop := threading.Event()).set)
@@ -203,7 +292,7 @@ def test_process_is_cut_off_once_it_is_ready(explore, explore_shop, pytester, me
     tests = f"""
         import socket
 
-        @pytest.mark.broker_explore(outages=True, restart_downtime=0.2, exclude_faults=["[lnr]*"])
+        @pytest.mark.broker_explore(restart_downtime=0.2, exclude_faults=["[lnr]*"])
         def test_it(broker, broker_process):
             broker_process({command}, port={port})
             with socket.create_connection(("127.0.0.1", {port})) as client:

@@ -52,7 +52,7 @@ def test_unproven_queue_fails_the_run_with_a_command_that_repeats_the_control(ex
     result = explore(blind)
     assert counts_in(result) == (1, 1, 1)
     result.stdout.fnmatch_lines(
-        ["1. unproven (orders)", "*tests are the cause, not the app*", "*1 passed, 1 unproven in*"]
+        ["1. unproven (orders)", "*The test cannot decide this*", "*1 passed, 1 unproven in*"]
     )
     _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
     assert counts_in(explore(blind, *arguments, option=None)) == (1, 1, 1)

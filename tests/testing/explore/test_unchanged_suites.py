@@ -110,7 +110,7 @@ def test_later_tests_find_the_broker_as_the_first_run_left_it(explore_suite, pro
     """
     result = explore_suite(tests)
     result.assert_outcomes(passed=3)
-    result.stdout.fnmatch_lines(["4 points explored in 2 tests*"])
+    result.stdout.fnmatch_lines(["6 points explored in 2 tests*"])
 
 
 SPARED = "*skipped: the connection outlives the test*shared_connections=True"
@@ -121,7 +121,7 @@ OWN_CHANNEL = "AT_IMPORT.channel = OWN.channel(); yield AT_IMPORT"
 @pytest.mark.parametrize(
     ("publisher", "options", "summary"),
     [
-        ("yield library.Publisher()", "", "*explored in 2 tests*1 problem found"),
+        ("yield library.Publisher()", "", "*explored in 2 tests*1 problem found*"),
         ("yield AT_IMPORT", "shared_connections=False", SPARED),
         (OWN_CHANNEL, "", SPARED),
     ],

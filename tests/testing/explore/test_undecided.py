@@ -1,4 +1,4 @@
-"""The summary counts the points that no test result decides, and notes claim only known facts."""
+"""A fault that no test decides makes its queue unproven, and notes claim only known facts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from ...support.platforms import WINE
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
-STRICT = "-ominibroker_explore_options=allow_undecided=False, restart_downtime=0.01"
 HELD = """
     @pytest.mark.broker_explore(exclude_faults={excluded}, always=False)
     def test_it(broker, broker_consumer, put, request):
@@ -35,7 +34,7 @@ SETTLE = "may_finish.set(), broker.settle()"
 
 def held(fault, wait, publish="put(7)", unheld=1):
     """Return the test for one fault. `send` also gets a nack, so that some point is explored."""
-    faults = ["lose-publish", "lose-confirm", "lose-ack", "restart", "crash-*-ack"]
+    faults = ["lose-publish", "lose-confirm", "lose-ack", "outage", "restart", "crash-*-ack"]
     excluded = [each for each in faults if each != fault]
     return HELD.format(excluded=excluded, unheld=unheld, publish=publish, wait=wait)
 
@@ -53,52 +52,38 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_point_is_undecided_unless_the_test_waits(explore, name):
+def test_queue_is_unproven_unless_one_test_waits(explore, name):
     fault, arguments, reason = CASES[name]
     early = held(fault, POLL, **arguments)
     result = explore(early)
+    assert result.ret == 1
+    result.stdout.fnmatch_lines(
+        ["1. unproven (orders)", f"*because it ended {reason}*", "*To fix: call broker.settle()*"]
+    )
+    assert "1 passed, 1 unproven" in result.outlines[-1]
+    result = explore(early + held(fault, SETTLE, **arguments).replace("test_it", "test_waiting"))
     assert result.ret == 0
-    result.stdout.fnmatch_lines(["*explored*: 1 point undecided*", f"*the test ended {reason}*"])
-    assert "1 passed, 1 undecided" in result.outlines[-1]
-    result = explore(early, STRICT)
-    result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["1. undecided (orders)", f"*Reason: *{reason}*", "*To fix: *"])
-    result = explore(held(fault, SETTLE, **arguments), STRICT)
-    assert result.ret == 0
-    result.stdout.fnmatch_lines(["*explored*: no problem found*"])
+    result.stdout.fnmatch_lines(["*explored*: no problem found, 0 unproven queues*"])
 
 
 @pytest.mark.parametrize("clean_up", ["broker.empty()", "broker.reset()"])
-@pytest.mark.parametrize(("wait", "result"), [(POLL, "1 point undecided"), (SETTLE, "no problem")])
+@pytest.mark.parametrize(("wait", "result"), [(POLL, "1 unproven"), (SETTLE, "0 unproven")])
 def test_duplicate_that_the_test_removes_is_undecided(explore, clean_up, wait, result):
     hook = "broker._parts.faults._before_emptying"  # the handler must not finish any earlier
     tests = held("lose-ack", wait) + (
         f"        {hook} = lambda real={hook}: (real(), may_finish.set())\n        {clean_up}\n"
     )
-    explore(tests).stdout.fnmatch_lines([f"*explored*: {result}*"])
+    explore(tests).stdout.fnmatch_lines([f"*explored*: *{result}*"])
 
 
-def test_baseline_accepts_an_undecided_point_until_it_is_decided(explore):
+def test_baseline_accepts_an_undecided_fault_until_it_is_decided(explore):
     early = held("lose-ack", POLL)
-    assert explore(early, STRICT, option="--minibroker-update-baseline").ret == 0
-    result = explore(early, STRICT)
+    assert explore(early, option="--minibroker-update-baseline").ret == 0
+    result = explore(early)
     assert result.ret == 0
-    result.stdout.fnmatch_lines(["*: 1 point undecided, 1 accepted*"])
-    explore(early).stdout.no_fnmatch_line("fixed;*")
-    explore(held("lose-ack", SETTLE), STRICT).stdout.fnmatch_lines(["fixed;*", "  undecided*"])
-
-
-def test_inconclusive_failure_is_undecided(explore):
-    tests = """
-        runs = []
-
-        def test_it(broker):
-            send(broker, 7)
-            runs.append(1)
-            assert len(runs) != 3
-    """
-    explore(tests).stdout.fnmatch_lines(["*1 skipped: 1 point undecided*"])
-    explore(tests, STRICT).assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*, 1 accepted*"])
+    result.stdout.no_fnmatch_line("fixed;*")
+    explore(held("lose-ack", SETTLE)).stdout.fnmatch_lines(["fixed;*", "  unproven*"])
 
 
 WEB = """

@@ -165,7 +165,9 @@ def test_broken_code_fails_and_its_correct_twin_passes(explore, name):
     case, cause, broken, correct = PAIRS[name]
     result = explore(broken, f"--minibroker-case={case}")
     result.stdout.fnmatch_lines([f"fault exploration found 1 problem: {cause}"])
-    assert explore(correct).ret == 0
+    result = explore(correct)
+    result.stdout.fnmatch_lines(["*: no problem found*"])
+    assert result.ret == (name == "delayed retry")  # that test does not advance the clock
 
 
 @integration
@@ -173,14 +175,16 @@ def test_broken_code_fails_and_its_correct_twin_passes(explore, name):
 def test_ack_that_the_test_does_not_wait_for_is_listed_as_skipped(explore, ack, is_listed):
     tests = served(f"rows.add(order), {ack}", check="pass")
     result = explore(tests.replace("broker.settle()", "") if is_listed else tests)
-    assert ("1 skipped: the test ended before the consumer's" in result.stdout.str()) == is_listed
+    assert (
+        "1 skipped: undecided in its test, because it ended before" in result.stdout.str()
+    ) == is_listed
 
 
 @integration
 def test_pass_with_the_duplicate_still_in_a_delay_queue_is_reported(explore):
     delay = "rows and send(broker, order, 'later', declare=[], expiration=60)"
     result = explore(served(f"{delay}, {LATE_ACK}"), "--minibroker-case=lose-ack:orders:1")
-    result.stdout.fnmatch_lines(["At 1 point, the test ended before the redelivery*the clock*"])
+    result.stdout.fnmatch_lines(["Note: unproven (orders)", "*To fix: advance the clock*"])
 
 
 @pytest.mark.full
