@@ -11,9 +11,11 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlsplit
 
 from ..processes.stopping import stop_child
 from ..server.node_name import node_name
@@ -156,6 +158,17 @@ class ServerProcess(ServerHost):
             done = self._run_tool("rabbitmq-server", "-detached")
             if done.returncode:
                 raise StartupError(done.stderr.decode(errors="replace").strip())
+
+    def unused_faults(self) -> list[str]:
+        """Describe the faults that were injected with `--test`, and have never fired."""
+        if not (url := (self.ready() or {}).get("control")):
+            return []
+        try:
+            with closing(HTTPConnection(urlsplit(url).netloc, timeout=STOP_TIMEOUT)) as connection:
+                connection.request("GET", "/faults")
+                return list(json.load(connection.getresponse())["not_happened"])
+        except OSError:  # the broker has exited, which `run` reports
+            return []
 
     def _run_tool(self, tool: str, *arguments: str) -> subprocess.CompletedProcess[bytes]:
         command = [*tool_command(self.tools, tool), *arguments]

@@ -82,6 +82,7 @@ class BrokerUnderTest:
             memory_limit=memory_limit,
             data=config.data,
         )
+        self.broker._handlers.is_enabled = False
         if self._data is not None:
             self._data.save_time(clock.now())
 

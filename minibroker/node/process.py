@@ -230,7 +230,11 @@ class BrokerProcess:
     def close_broker(self) -> None:
         """Close the broker with its HTTP endpoints. Raises `LogError` if data was not written."""
         with self._while_open:
-            self.broker.close()
+            try:
+                self.broker.close()
+            except AssertionError as error:  # with `--test`, a fault never fired
+                logger.error("%s", error)  # noqa: TRY400 -- no traceback
+                self._status = 1
 
     def _open_broker(self, locks: ExitStack) -> Broker:
         """Open the broker, converting a failure to an `OptionError` that suggests a remedy.

@@ -14,7 +14,7 @@ from ..history.builder import DEATH_TEXTS
 from ..history.worker_copies import ends_retry_delay
 from ..wire.properties import FIELDS, Properties
 from .formatting import numbered_lines, pluralize
-from .matching import ANYTHING, difference, matches, mismatched_keys
+from .matching import ANYTHING, describe_criteria, difference, matches, mismatched_keys
 from .negative import (
     ON_SHARED_BROKER,
     UNDECODED_JSON,
@@ -23,6 +23,7 @@ from .negative import (
     Problem,
     body_problems,
     dead_letter_problems,
+    main_problem,
     publish_problems,
     type_problems,
 )
@@ -103,33 +104,22 @@ class Assertions(ABC):
         """Return the messages of this test that have gone to a shared broker that it ignores."""
         return []
 
-    @property
-    def _is_strict(self) -> bool:
-        return False
-
     def _warn(self, text: str) -> None:
         warn_at(text, caller_location())
 
-    def _report_never_matching(
-        self, criteria: Mapping[str, object], problems: list[Problem]
+    def _report_problems(
+        self, kind: str, criteria: Mapping[str, object], problems: Iterable[Problem]
     ) -> None:
-        """Warn about a negative assertion that has `problems`. In strict mode, a mistake fails."""
+        """Fail a negative assertion or an empty query for a mistake, or warn about a doubt."""
         __tracebackhide__ = True
-        if problems:
-            problem = next((each for each in problems if each.is_mistake), problems[0])
-            text = f"the assertion{describe_criteria(criteria)} can never match: {problem.text}"
-            if problem.is_mistake and self._is_strict:
-                raise AssertionError(text)
-            self._warn(text)
+        if (problem := main_problem(kind, criteria, problems)) is None:
+            return
+        if problem.is_mistake:
+            raise AssertionError(problem.text)
+        self._warn(problem.text)
 
     def _check_names_later(self, criteria: Mapping[str, object], find: FindProblems) -> None:  # noqa: B027 -- optional hook
-        """Warn at the end of the test if `find` then has a problem with an empty query."""
-
-    def _warn_about_query(
-        self, criteria: Mapping[str, object], problems: Iterable[Problem]
-    ) -> None:
-        if text := empty_query_warning(criteria, problems):
-            self._warn(text)
+        """Report at the end of the test if `find` then has a problem with an empty query."""
 
     def _wait_until(self, condition: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
         """Wait briefly until `condition` is true. Overridden for brokers that lag
@@ -152,7 +142,7 @@ class Assertions(ABC):
         `pytest.approx`) or a predicate. Dead letters do not count as published; see
         `assert_dead_lettered`. Emits a warning if old messages have been discarded from the
         broker's history, because the result may then be incomplete. Criteria that can never match,
-        such as a misspelled exchange, cause a warning by the end of the test.
+        such as a misspelled exchange, fail the test by its end.
 
         Args:
             exchange: The exchange name; `""` is the default exchange.
@@ -179,13 +169,9 @@ class Assertions(ABC):
     def _check_empty_published(
         self, criteria: Mapping[str, object], everything: Sequence[PublishedMessage]
     ) -> None:
-        exchange, body = criteria["exchange"], criteria["body"]
-        names = self._names() if isinstance(exchange, str) else None
-        # Any other unknown exchange may be one that a polling test is waiting for.
-        if names and exchange in names.queues and exchange not in names.exchanges:
-            self._warn(next(publish_problems(criteria, names, ())).text)
-        else:
-            self._check_names_later(criteria, publish_problems)
+        __tracebackhide__ = True
+        body = criteria["body"]
+        self._check_names_later(criteria, publish_problems)
         problems = list(type_problems(criteria, everything))
         others = {**criteria, "body": ANYTHING}
         if any(
@@ -193,7 +179,7 @@ class Assertions(ABC):
             for each in everything
         ):
             problems.append(Problem(UNDECODED_JSON))
-        self._warn_about_query(criteria, problems)
+        self._report_problems("query", criteria, problems)
 
     def _matching_published(self, criteria: Mapping[str, object]) -> list[PublishedMessage]:
         return [each for each in self._all_published() if not _mismatched_fields(criteria, each)]
@@ -242,7 +228,7 @@ class Assertions(ABC):
             problems += [] if names is None else publish_problems(criteria, names, everything)
             if any(not _mismatched_fields(criteria, each) for each in self._published_elsewhere()):
                 problems.append(Problem(ON_SHARED_BROKER, is_mistake=not everything))
-            self._report_never_matching(criteria, problems)
+            self._report_problems("assertion", criteria, problems)
         return found
 
     def assert_not_published(
@@ -258,9 +244,9 @@ class Assertions(ABC):
         """Assert that no matching message was published.
 
         Criteria are matched as in `published`. In addition, a dict or list `body` matches JSON that
-        was published without its content type. Criteria that can never match, such as an exchange
-        that has never existed, cause a warning. In strict mode, an evident mistake fails instead,
-        such as a queue's name in place of the exchange.
+        was published without its content type. An evident mistake fails the assertion, such as a
+        misspelled name, or a queue's name in place of the exchange. Any other exchange that has
+        never existed causes a warning.
 
         Args:
             exchange: The exchange name; `""` is the default exchange.
@@ -416,8 +402,7 @@ class Assertions(ABC):
 
         The result includes messages that were dropped because their queue had no dead-letter
         exchange. Emits a warning if old messages have been discarded from the broker's history,
-        because the result may then be incomplete. A queue that has not existed by the end of the
-        test also causes a warning.
+        because the result may then be incomplete. A misspelled queue fails the test by its end.
 
         A `Worker`'s dead letters have the reason `"rejected"`. Its retries and delayed jobs, which
         expire from delay queues, are included only if `queue`, `reason` or `to` selects them.
@@ -438,7 +423,7 @@ class Assertions(ABC):
         found = self._matching_dead_letters(queue, reason, body, to)
         if not found:
             criteria = {"queue": queue, "body": body, "to": ANYTHING if to is None else to}
-            self._warn_about_query(criteria, type_problems(criteria, ()))
+            self._report_problems("query", criteria, type_problems(criteria, ()))
             self._check_names_later(criteria, lambda it, names, _: dead_letter_problems(it, names))
         return found
 
@@ -479,7 +464,7 @@ class Assertions(ABC):
             body: The body, decoded according to its content type, or the raw bytes.
             to: A queue that received the dead letter.
             times: The exact number of matching messages. `None` requires at least one. With 0, a
-                queue that has never existed causes a warning, or fails in strict mode.
+                misspelled queue fails the assertion.
             within: How long to keep retrying the assertion, in seconds of real time. With
                 `times=0`, the assertion must hold for that long.
 
@@ -528,7 +513,7 @@ class Assertions(ABC):
             others, names = self._matching_dead_letters(queue, reason, ANYTHING, to), self._names()
             problems = [*type_problems(criteria, ()), *body_problems(body, others)]
             problems += [] if names is None else dead_letter_problems(criteria, names)
-            self._report_never_matching(criteria, problems)
+            self._report_problems("assertion", criteria, problems)
         return first
 
 
@@ -700,19 +685,6 @@ def _content_type_hint(expected: Sequence[object], messages: Sequence[MessageVie
         return []
     text = "a message without content_type is not decoded: publish it with"
     return [f"     {text} content_type='application/json', or expect bytes"]
-
-
-def describe_criteria(fields: Mapping[str, object]) -> str:
-    """Format criteria for use in a sentence: " with routing_key='a' and body={...}"."""
-    criteria = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
-    return f" with {' and '.join(criteria)}" if criteria else ""
-
-
-def empty_query_warning(criteria: Mapping[str, object], problems: Iterable[Problem]) -> str:
-    """Return the warning for the first of a query's problems, or "" if it has none."""
-    if (problem := next(iter(problems), None)) is None:
-        return ""
-    return f"the query{describe_criteria(criteria)} could not match: {problem.text}"
 
 
 def missing_queue_message(name: str, known: Iterable[str], label: str = "existing queues") -> str:

@@ -13,9 +13,8 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_at
 from ..model.profile import get_profile
 from ..snapshots import Snapshot
-from .faults.trigger import describe_unused
 from .kit_broker import AMQP_PORT, TestBroker, TestVHost
-from .kit_vhost import VHostInspector
+from .kit_vhost import VHostInspector, fail_for
 from .lint import describe
 from .matching import require_list
 from .patches.addresses import patch_sockets, redirected
@@ -157,7 +156,7 @@ def shared_broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
     with share_clock(shared.clock) if shared.settings["clock"] == "shared" else nullcontext():
         yield broker
     if shared.serves_localhost:  # fixtures that are torn down later may still connect
-        broker._report_unused(broker.faults._take_unused())
+        fail_for(broker._take_mistakes())
     else:
         shared.close()
 
@@ -189,21 +188,16 @@ def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContext
 def check_after_test(
     request: pytest.FixtureRequest, target: VHostInspector, has_passed: bool
 ) -> None:
-    """Fail a passing test if it has lint findings or, in strict mode, unused faults.
+    """Fail a passing test if it has lint findings, unused faults or misspelled queries.
 
-    A test that has already failed is not checked, because the failure explains the state that it
-    left behind.
+    A test that has already failed gets only a remark, because the failure explains the state that
+    it left behind.
     """
-    unused = target._parts.faults._take_unused()
+    mistakes = "\n".join(target._take_mistakes())
     if not has_passed:
-        return
-    problems = [_lint(request, target)]
-    if target._is_strict:
-        problems.append(describe_unused(unused))
-    else:
-        target._report_unused(unused)
-    if any(problems):
-        pytest.fail("\n".join(each for each in problems if each), pytrace=False)
+        request.node.add_report_section("teardown", "mistakes at", mistakes)
+    elif problems := "\n".join(filter(None, [_lint(request, target), mistakes])):
+        pytest.fail(problems, pytrace=False)
 
 
 def _lint(request: pytest.FixtureRequest, target: VHostInspector) -> str:

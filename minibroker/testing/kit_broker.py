@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Self
 
 from ..broker.broker import Broker
 from ..clock import Clock, ManualClock
+from ..common.advice import did_you_mean
 from ..common.urls import read_url
 from ..core.local import LocalConnection
 from ..errors import AccessRefused, ConnectionForced
@@ -27,7 +28,7 @@ from ..snapshots import Snapshot, apply, take
 from ..snapshots.to_broker import close_all
 from ..storage.segments.filesystem import FileSystem
 from .celery_pools import reset_celery_pools, reset_in_process_pools
-from .consumers.run import patch_acks
+from .consumers.run import ErrorTypes, checked_error_types, patch_acks
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.fault import BrokerCalls
@@ -35,7 +36,8 @@ from .faults.faults import RefusingUsers
 from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
 from .faults.kill import KillSwitch
-from .kit_vhost import EmptyQueries, KitParts, VHostInspector
+from .handlers.watch import HandlerWatch
+from .kit_vhost import EmptyQueries, KitParts, VHostInspector, fail_for
 from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
@@ -83,11 +85,11 @@ class TestBroker(Broker, VHostInspector):
         data: A data directory, as for `Broker`. Commits do not wait for fsync.
         state: A snapshot from `save` to start from, which also provides the default profile.
             Loading 100 queues takes less than a millisecond.
-        strict: Reject exchange types that require a RabbitMQ plugin not listed in `plugins`, and
-            raise `AssertionError` for a fault that never fired (in `close`) and for a negative
-            assertion with an evident mistake.
+        strict: Reject exchange types that require a RabbitMQ plugin not listed in `plugins`.
         plugins: The plugins enabled on your RabbitMQ, such as
             `"rabbitmq_delayed_message_exchange"`.
+        expected_errors: The exception classes that Celery tasks, FastStream handlers and the
+            callbacks of `consumers` may raise. Any other exception in them fails the test.
 
     Raises:
         ValueError: `state` was combined with `data`, or with a different profile.
@@ -122,6 +124,7 @@ class TestBroker(Broker, VHostInspector):
         state: Snapshot | None = None,
         strict: bool = False,
         plugins: Collection[str] = (),
+        expected_errors: ErrorTypes = (),
     ) -> None:
         if state is not None and data is not None:
             raise ValueError("state=... cannot be combined with a data directory (data=...)")
@@ -133,6 +136,7 @@ class TestBroker(Broker, VHostInspector):
         self.data = data
         self.strict = strict
         self.plugins = frozenset(require_list("plugins", plugins))
+        self._expected_errors = checked_error_types(expected_errors)
         self._hosted: list[HostedServer] = []
         """The broker's servers that run in background threads."""
         self._addresses: set[tuple[str, int]] = set()
@@ -172,11 +176,12 @@ class TestBroker(Broker, VHostInspector):
         self.faults = Faults(self._activity, calls)
         """The broker's fault injection interface and fault history."""
         self._kill_switch: KillSwitch = KillSwitch(self, self._activity, self.faults, self.data)
-        self.settler = Settler(self, self._activity, self.faults, lambda: self.strict)
+        self.settler = Settler(self, self._activity, self.faults)
+        self._handlers = HandlerWatch(self.faults, self._activity, self.settler)
         self._parts = KitParts(
             self, self.recorder, self._activity, self.faults, self.settler,
             EmptyQueries(self._model, self.recorder),
-            lambda: self.server, lambda: self.strict, lambda: self.plugins,
+            lambda: self.server, lambda: self.plugins, self._expected_errors,
         )  # fmt: skip
         self._model.users = RefusingUsers(self.faults._refuses_login)
         self._model.stands_in_for_rabbitmq = True
@@ -223,6 +228,7 @@ class TestBroker(Broker, VHostInspector):
         connection._channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
         self.faults._on_connect(connection)
+        self._handlers.on_connect(connection)
         super()._register(connection)
 
     def _check_plugins(self, kind: str, arguments: Mapping[str, object]) -> None:
@@ -247,16 +253,23 @@ class TestBroker(Broker, VHostInspector):
     # -- virtual hosts
 
     def at(self, vhost: str) -> TestVHost:
-        """Return the queries and assertions for a virtual host, creating it if necessary.
+        """Return the queries and assertions for an existing virtual host.
 
         Args:
             vhost: The name of the virtual host.
 
         Returns:
             A `TestVHost`. Closing it, or leaving its `with` block, deletes the virtual host.
+
+        Raises:
+            AssertionError: The virtual host does not exist.
         """
+        __tracebackhide__ = True
         if vhost not in self.vhosts:
-            self.add_vhost(vhost)
+            raise AssertionError(
+                f"virtual host {vhost!r} does not exist{did_you_mean(vhost, self.vhosts)}\n"
+                f"to create it, call add_vhost({vhost!r})"
+            )
         return TestVHost(self, vhost)
 
     @contextmanager
@@ -266,7 +279,9 @@ class TestBroker(Broker, VHostInspector):
         Yields:
             The `TestVHost`.
         """
-        with self.at(f"test-{next(self._numbers)}") as vhost:
+        name = f"test-{next(self._numbers)}"
+        self.add_vhost(name)
+        with self.at(name) as vhost:
             yield vhost
 
     # -- servers
@@ -423,11 +438,14 @@ class TestBroker(Broker, VHostInspector):
         """Create an independent copy of the broker, without its connections.
 
         Returns:
-            A new broker with the same state, `strict` and `plugins`, and its own `ManualClock` set
-            to the same time.
+            A new broker with the same state, `strict`, `plugins` and `expected_errors`, and its own
+            `ManualClock` set to the same time.
         """
         clock = ManualClock(self.clock.now())
-        return TestBroker(clock=clock, state=self.save(), strict=self.strict, plugins=self.plugins)
+        return TestBroker(
+            clock=clock, state=self.save(), strict=self.strict, plugins=self.plugins,
+            expected_errors=self._expected_errors,
+        )  # fmt: skip
 
     # -- kill and restart
 
@@ -481,18 +499,18 @@ class TestBroker(Broker, VHostInspector):
         history.
 
         Only the virtual host "/" remains, with its predeclared exchanges and its policies. Users
-        are kept. A killed broker is restarted. Each fault that never fired causes a warning.
+        are kept. A killed broker is restarted.
 
         Raises:
-            AssertionError: In strict mode, a fault never fired.
+            AssertionError: A fault never fired, or a query had a misspelled name.
         """
+        __tracebackhide__ = True
         self.faults._when_idle.wait()
         with self._lock:
             self.faults.after_handler.finish_all()
         if self.killed:
             self.restart()
-        self._parts.empty_queries.report()
-        unused = self.faults._take_unused()
+        mistakes = self._take_mistakes()
         with self._lock, self.recorder.paused():
             self.faults.clear()
             self.faults._before_emptying()
@@ -507,7 +525,7 @@ class TestBroker(Broker, VHostInspector):
                     self.describe_vhost(vhost, protected=False)
                     self.delete_vhost(vhost)
             self.recorder.clear()
-        self._report_unused(unused)
+        fail_for(mistakes)
 
     def _clear(self, vhost: VHost) -> None:
         for queue in list(vhost.queues.values()):
@@ -522,12 +540,13 @@ class TestBroker(Broker, VHostInspector):
     def close(self) -> None:
         """Close the broker with its servers and connections. Calling this again has no effect.
 
-        Each fault that never fired causes a warning.
-
         Raises:
-            AssertionError: In strict mode, a fault never fired.
+            AssertionError: A fault never fired, a query had a misspelled name, or a Celery task or
+                a FastStream handler raised an unexpected exception.
         """
-        self._parts.empty_queries.report()
+        __tracebackhide__ = True
+        failures = self._handlers.take(self._expected_errors)
+        self._handlers.close()
         self.faults._when_idle.close()
         self.faults.after_handler.discard_all()
         if self._clock_waits is not None:
@@ -540,9 +559,11 @@ class TestBroker(Broker, VHostInspector):
         close_loops(CLOSE_TIMEOUT)
         self.faults.clients.unwatch()
         release(self)
-        unused = self.faults._take_unused()
-        super().close()
-        self._report_unused(unused)
+        try:
+            mistakes = self._take_mistakes()
+        finally:  # a warning may be an error
+            super().close()
+        fail_for([*failures, *mistakes])
 
     def __exit__(
         self,
@@ -550,9 +571,8 @@ class TestBroker(Broker, VHostInspector):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is not None:
-            self.faults._take_unused()  # the test failed before it could trigger them
-        super().__exit__(kind, error, traceback)
+        with _as_note_of(error):
+            super().__exit__(kind, error, traceback)
 
 
 class TestVHost(VHostInspector):
@@ -591,8 +611,13 @@ class TestVHost(VHostInspector):
         return self.broker.connect(self.name, user)
 
     def close(self) -> None:
-        """Delete the virtual host and its contents, and close its connections."""
-        self._parts.empty_queries.report(self.name)
+        """Delete the virtual host and its contents, and close its connections.
+
+        Raises:
+            AssertionError: A query had a misspelled name.
+        """
+        __tracebackhide__ = True
+        mistakes = self._parts.empty_queries.take_mistakes(self.name)
         self.faults.clear(self.name)
         with self.broker._model.lock:
             self.faults.reconnects.clear(self.name)
@@ -603,12 +628,25 @@ class TestVHost(VHostInspector):
                 self.broker.recorder.forget(self.name)
         for address in list(self.broker._addresses):
             reset_celery_pools(*address, self.name)
+        fail_for(mistakes)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        with _as_note_of(error):
+            self.close()
 
     def __repr__(self) -> str:
         return f"<TestVHost {self.name!r}>"
+
+
+@contextmanager
+def _as_note_of(error: BaseException | None) -> Iterator[None]:
+    """Attach the mistakes that closing finds to the exception of a failed test, if there is one."""
+    try:
+        yield
+    except AssertionError as mistakes:
+        if error is None:
+            raise
+        error.add_note(str(mistakes))

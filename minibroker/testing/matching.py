@@ -129,3 +129,9 @@ def _aligned(expected: object, actual: object) -> object:
 
 def _lines(value: object) -> list[str]:
     return pprint.pformat(value, width=WIDTH, sort_dicts=True).splitlines()
+
+
+def describe_criteria(fields: Mapping[str, object]) -> str:
+    """Format criteria for use in a sentence: " with routing_key='a' and body={...}"."""
+    criteria = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
+    return f" with {' and '.join(criteria)}" if criteria else ""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from os.path import commonprefix
 from typing import NamedTuple
 
 from ..common.advice import did_you_mean
-from .matching import ANYTHING
+from .matching import ANYTHING, describe_criteria
 from .watching.messages import MessageView, PublishedMessage
 
 TEXT_FIELDS = (
@@ -15,6 +16,7 @@ TEXT_FIELDS = (
     "correlation_id", "expiration", "message_id", "reply_to", "type", "user_id",
 )  # fmt: skip
 NUMBER_FIELDS = ("delivery_mode", "priority", "code")
+MAX_CODE_LENGTH = 2
 UNDECODED_JSON = (
     "a message has this JSON body, but is not decoded: publish it with "
     "content_type='application/json', or compare the bytes"
@@ -26,10 +28,11 @@ ON_SHARED_BROKER = (
 
 
 class Names(NamedTuple):
-    """The exchanges and queues that exist in a virtual host, or that once existed."""
+    """The exchanges and queues that have existed in a virtual host, and its binding keys."""
 
     exchanges: Collection[str]
     queues: Collection[str]
+    binding_keys: Collection[str]
 
 
 class Problem(NamedTuple):
@@ -44,6 +47,16 @@ type FindProblems = Callable[
     [Mapping[str, object], Names, Sequence[PublishedMessage]], Iterator[Problem]
 ]
 """Describes the problems of criteria, given a virtual host's names and published messages."""
+
+
+def main_problem(
+    kind: str, criteria: Mapping[str, object], problems: Iterable[Problem]
+) -> Problem | None:
+    """Return the report about an assertion or a query, which names a mistake if there is one."""
+    found = max(problems, key=lambda each: each.is_mistake, default=None)
+    return found and found._replace(
+        text=f"the {kind}{describe_criteria(criteria)} can never match: {found.text}"
+    )
 
 
 def type_problems(criteria: Mapping[str, object], seen: Sequence[MessageView]) -> Iterator[Problem]:
@@ -82,13 +95,12 @@ def publish_problems(
     """Describe an exchange that never existed, or a routing key that is meant as something else."""
     exchange, key = criteria["exchange"], criteria["routing_key"]
     if isinstance(exchange, str) and exchange not in names.exchanges:
-        hint = did_you_mean(exchange, names.exchanges)
         if exchange in names.queues:
-            hint = (
-                f"; {exchange!r} is a queue: use routing_key={exchange!r} for the default "
-                f"exchange, or assert_queue({exchange!r}, ready=0)"
+            yield Problem(
+                f"no exchange {exchange!r} has existed; {exchange!r} is a queue: use routing_key="
+                f"{exchange!r} for the default exchange, or assert_queue({exchange!r}, ready=0)"
             )
-        yield Problem(f"no exchange {exchange!r} has existed{hint}", exchange in names.queues)
+        yield _undeclared("exchange", exchange, names.exchanges)
     if not isinstance(key, str) or any(each.routing_key == key for each in published):
         return
     if {"*", "#"} & set(key.split(".")):
@@ -100,13 +112,46 @@ def publish_problems(
             f"queue {key!r} receives its messages with other routing keys: use one of those, "
             f"assert_queue({key!r}, ready=0), or exchange='' for the default exchange"
         )
+    elif key not in (known := {*names.queues, *names.binding_keys}):
+        problem = _undeclared("queue or binding", key, known)
+        if problem.is_mistake:  # a correct test often has a key that nothing is bound to
+            yield problem
 
 
 def dead_letter_problems(criteria: Mapping[str, object], names: Names) -> Iterator[Problem]:
     """Describe each queue in the criteria that never existed."""
     for queue in (criteria["queue"], criteria.get("to")):
         if isinstance(queue, str) and queue not in names.queues:
-            hint = did_you_mean(queue, names.queues)
             if queue in names.exchanges:
-                hint = f"; {queue!r} is an exchange"
-            yield Problem(f"no queue {queue!r} has existed{hint}", queue in names.exchanges)
+                yield Problem(f"no queue {queue!r} has existed; {queue!r} is an exchange")
+            yield _undeclared("queue", queue, names.queues)
+
+
+def _undeclared(kind: str, name: str, known: Collection[str]) -> Problem:
+    """Describe an unknown name. Unless it is a typo, the application may declare it on demand."""
+    typos = [each for each in known if _is_typo(name, each)]
+    hint = did_you_mean(name, known)
+    if typos:
+        hint = f"; did you mean {min(typos)!r}? If both names are right, declare {name!r} first"
+    return Problem(f"no {kind} {name!r} has existed{hint}", is_mistake=bool(typos))
+
+
+def _is_typo(name: str, known: str) -> bool:
+    """Return whether a name has one wrong, extra, missing or transposed letter.
+
+    Letter case and the kind of separator are ignored. Digits and two-letter codes do not count,
+    because they distinguish related names, such as `orders.v2` and `orders.uk`.
+    """
+    words, others = (re.split(r"[-_.]", each.lower()) for each in (name, known))
+    if "".join(words) == "".join(others):
+        return True
+    if len(words) != len(others):
+        return False
+    (word, other), *more = (pair for pair in zip(words, others, strict=True) if len(set(pair)) > 1)
+    if more or max(len(word), len(other)) <= MAX_CODE_LENGTH:
+        return False
+    for _ in "start", "end":  # removes the part that both have there
+        length = len(commonprefix([word, other]))  # noqa: RUF071 -- not paths
+        word, other = word[length:][::-1], other[length:][::-1]
+    is_single = max(len(word), len(other)) == 1 or (len(word) == 2 and word == other[::-1])
+    return is_single and (word + other).isalpha()

@@ -24,6 +24,15 @@ if TYPE_CHECKING:
     from .real import RealBroker, RealClock
 
 REAL = "--minibroker-real"
+FIXTURES = ("broker", "broker_kit", "broker_vhost", "broker_server")
+"""The fixtures that return a broker, or a part of one."""
+
+
+def has_broker(item: pytest.Item) -> bool:
+    """Return whether a test uses a broker of this plugin, and not a fixture of the same name."""
+    definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
+    used = (it for name in (*FIXTURES, "broker_consumer") for it in definitions.get(name, ())[-1:])
+    return any(each.func.__module__ == __name__ for each in used)
 
 
 def _fixture_module(config: pytest.Config) -> Any:
@@ -181,6 +190,8 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
     The call returns once `work` is consuming. An exception from `work` is re-raised at the end of
     the test, or by the `stop()` method of the returned handle. See `minibroker.testing.Consumers`.
     """
+    from .plugin_settings import expected_errors_of  # noqa: PLC0415 -- lazy import
+
     # Stop consumers before their patches are undone, or they could reconnect to the real broker.
     request.getfixturevalue("monkeypatch")
     used = request.fixturenames
@@ -193,6 +204,7 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
         is_redirected = shared is not None and shared.serves_localhost
         name = "broker_server" if is_redirected and not has_own else "broker_kit"
     consumers = request.getfixturevalue(name).consumers()
+    consumers._expected_errors = expected_errors_of(request.node)
     yield consumers
     consumers._close_in_teardown()
 

@@ -13,10 +13,15 @@ from ..clock import ManualClock, SystemClock
 from ..common.advice import warn_at
 from ..common.text_values import split_commas
 from ..model.profile import DEFAULT, get_profile
+from .consumers.run import checked_error_types
 from .kit_broker import TestBroker
 from .watching.messages import PublishedMessage
 
-SETTINGS = ("profile", "clock", "memory_limit", "blocked_timeout", "data", "strict", "plugins")
+BROKER_SETTINGS = (
+    "profile", "clock", "memory_limit", "blocked_timeout", "data", "strict", "plugins",
+)  # fmt: skip
+SETTINGS = (*BROKER_SETTINGS, "expected_errors")
+"""The arguments of the `broker` marker. The last one also applies on a shared broker."""
 CLOCKS = ("manual", "shared", "system")
 
 
@@ -51,6 +56,11 @@ def marker_settings(item: pytest.Item) -> dict[str, Any]:
                 f"@pytest.mark.broker has no setting {name!r}; valid settings: {known}"
             )
     return settings
+
+
+def expected_errors_of(item: pytest.Item) -> tuple[type[BaseException], ...]:
+    """Return the exception classes that a test's `broker` marker allows."""
+    return checked_error_types(_marker_arguments(item).get("expected_errors", ()))
 
 
 def option_settings(config: pytest.Config, default_clock: str = "manual") -> dict[str, Any]:
@@ -140,7 +150,9 @@ class SharedBroker:
         ):
             return
         given = _marker_arguments(item)
-        ignored = [n for n in SETTINGS if n in given and given[n] != self.settings.get(n, False)]
+        ignored = [
+            n for n in BROKER_SETTINGS if n in given and given[n] != self.settings.get(n, False)
+        ]
         if "clock" in ignored:
             pytest.fail(
                 f"@pytest.mark.broker(clock={given['clock']!r}) cannot change the clock of "

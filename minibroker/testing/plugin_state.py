@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 EXPLORE, CASE = "--minibroker-explore", "--minibroker-case"
 BASELINE, UPDATE_BASELINE = "--minibroker-baseline", "--minibroker-update-baseline"
-TASK_ERRORS, ALLOW_TASK_ERRORS = "minibroker_fail_on_task_error", "broker_allow_task_errors"
 EXPLORATION = "minibroker_exploration"
 """The name of the exploration plugin, and of the attribute that it adds to a test's report."""
 HAS_PASSED: pytest.StashKey[bool] = pytest.StashKey()

@@ -11,7 +11,9 @@ from minibroker_client import Connection
 from ..clock import ManualClock
 from ..common.advice import warn_at
 from .consumers import Consumers
-from .kit_broker import TestBroker
+from .kit_broker import AMQP_PORT, TestBroker
+from .kit_vhost import fail_for
+from .patches.addresses import guarded
 
 
 class BrokerTestCase(unittest.TestCase):
@@ -31,6 +33,7 @@ class BrokerTestCase(unittest.TestCase):
         if self._broker is None:
             self._broker = self.enterContext(TestBroker(**self.broker_settings))
             self.addCleanup(setattr, self, "_broker", None)
+            self.addCleanup(fail_for, self.enterContext(guarded(AMQP_PORT)))
         return self._broker
 
     @property

@@ -252,14 +252,13 @@ class TestExploration:
         ("answer", "status", "title"),
         [("503", 0, "Note: error in the caller"), ("202", 1, "1. dropped in an outage")],
     )
-    def test_outages_are_explored_on_request(self, run, answer, status, title):
+    def test_outages_are_explored(self, run, answer, status, title):
         port = str(*free_ports(1))
         app = f"--app={shlex.join([*python(API)[1:], port, answer])}", f"--wait-for=:{port}"
         options = [*EXPLORE, "--explore", "--explore-option=exclude_faults=['[lnr]*']", *app]
-        done = run(*options, "--explore-option=outages=True", *python(API_TEST), port)
+        done = run(*options, *python(API_TEST), port)
         assert (done.returncode, done.stdout.partition(" (")[0]) == (status, title), done.stdout
         assert "Same cause: outage-in-publish:out:1" in done.stdout
-        assert "no outage was explored" in run(*options, *python(API_TEST), port).stdout
 
     @full
     def test_a_test_that_waits_forever_is_ended(self, run):
@@ -299,3 +298,18 @@ class TestExploration:
         done = run("--explore", service(), *words)
         assert done.returncode == status
         assert text in done.stdout + done.stderr
+
+
+INJECTS = """
+import json, os, sys, urllib.request
+fault = json.dumps({"at": "publish", "do": "nack", "optional": sys.argv[1] == "optional"})
+url, headers = os.environ["MINIBROKER_TEST_CONTROL_URL"], {"Content-Type": "application/json"}
+urllib.request.urlopen(urllib.request.Request(f"{url}/faults", fault.encode(), headers))
+"""
+
+
+@integration
+@pytest.mark.parametrize(("kind", "status"), [("required", 1), ("optional", 0)])
+def test_fault_that_never_fires_fails_the_run(run, kind, status):
+    done = run("--test", *python(INJECTS), kind)
+    assert (done.returncode, "never fired" in done.stderr) == (status, bool(status)), done.stderr

@@ -37,7 +37,7 @@ def test_each_worker_uses_its_own_virtual_host(tmp_path, broker):
     command = example(PAGE, "{worker}")
     assert f"{SERVER}/" in command
     for name in "tests-gw0", "tests-gw1":
-        broker.at(name)  # creates the virtual host
+        broker.add_vhost(name)
     command = command.replace("localhost", f"127.0.0.1:{broker.port}")
     output = shell(command, tmp_path, PYTEST_ADDOPTS="-p minibroker -p xdist")
     assert "2 passed, 1 skipped" in output

@@ -19,6 +19,7 @@ from minibroker.testing.waiting.deadline import DEFAULT_TIMEOUT, set_default_tim
 from minibroker_client import Connection, Consumer, Queue
 
 from ..support.waiting import wait_until
+from .vhosts import new_vhost
 
 ORDERS, DONE = Queue("orders"), Queue("done")
 
@@ -246,4 +247,4 @@ def test_consumer_can_be_run_after_a_restart_or_restore(anew) -> None:
 
 def test_consumer_may_use_any_virtual_host_of_a_test_broker() -> None:
     with TestBroker() as broker, broker.consumers() as run:
-        run(work, broker.at("shop").url, consumes=["orders"])
+        run(work, new_vhost(broker, "shop").url, consumes=["orders"])

@@ -9,6 +9,7 @@ from minibroker.core.local import LocalConnection
 from minibroker.testing import NotSettled, TestBroker
 
 from ..support.invariants import check_invariants
+from .vhosts import new_vhost
 
 DEAD_LETTER_TO_JOBS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
 
@@ -61,7 +62,11 @@ def test_timeout_names_the_unfinished_consumer(
 
 
 def test_other_virtual_hosts_are_not_affected(broker: TestBroker) -> None:
-    with broker.at("shop") as shop, broker.connect() as in_default, shop.connect() as in_shop:
+    with (
+        new_vhost(broker, "shop") as shop,
+        broker.connect() as in_default,
+        shop.connect() as in_shop,
+    ):
         for connection in (in_default, in_shop):
             channel = connection.channel()
             channel.declare_queue("q")
@@ -75,7 +80,7 @@ def test_other_virtual_hosts_are_not_affected(broker: TestBroker) -> None:
 
 def test_faults_are_removed(broker: TestBroker, application: LocalConnection) -> None:
     broker.faults.on("publish").nack()
-    with pytest.warns(UserWarning, match="never fired"):
+    with pytest.raises(AssertionError, match="never fired"):
         broker.empty()
     with broker.connect() as test:
         test.channel().publish("", "wait", b"6")
@@ -88,13 +93,17 @@ def test_history_is_cleared_with_the_broker_lock_held(broker, monkeypatch) -> No
     holds = broker._activity.holds_lock
     monkeypatch.setattr(broker.recorder, "forget", lambda _: held.append(holds()))
     broker.empty()
-    broker.at("other").close()
+    new_vhost(broker, "other").close()
     assert held == [True, True]
 
 
 def test_fault_history_of_other_virtual_hosts_is_kept(broker: TestBroker) -> None:
     broker.faults.on("publish").nack()
-    with broker.at("shop") as shop, broker.connect() as in_default, shop.connect() as in_shop:
+    with (
+        new_vhost(broker, "shop") as shop,
+        broker.connect() as in_default,
+        shop.connect() as in_shop,
+    ):
         in_default.channel().publish("", "here", b"7")
         in_shop.channel().publish("", "there", b"7")
         broker.faults.now(in_default).abort()

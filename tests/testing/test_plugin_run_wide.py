@@ -179,8 +179,7 @@ def test_failed_test_report_omits_a_shared_broker_that_the_test_cannot_reach(pro
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("is_strict", [True, False])
-def test_negative_assertion_notices_a_message_on_the_shared_broker(project, is_strict):
+def test_negative_assertion_notices_a_message_on_the_shared_broker(project):
     tests = """
     def test_wrong_broker(broker, broker_localhost):
         publish("orders")
@@ -194,8 +193,7 @@ def test_negative_assertion_notices_a_message_on_the_shared_broker(project, is_s
         publish("orders")
         broker.assert_not_published(routing_key="orders")
     """
-    options = "--minibroker-localhost", f"-ominibroker_strict={is_strict}"
-    result = project.run(MODULE_LEVEL_CONNECTION + tests, *options)
-    result.assert_outcomes(passed=3 - is_strict, failed=int(is_strict))
+    result = project.run(MODULE_LEVEL_CONNECTION + tests, "--minibroker-localhost")
+    result.assert_outcomes(passed=2, failed=1)
     output = result.stdout.str() + result.stderr.str()
     assert "can never match: such a message was published to broker_server" in output

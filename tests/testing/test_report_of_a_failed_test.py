@@ -8,6 +8,8 @@ from minibroker import Properties
 from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
 
+from .vhosts import new_vhost
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
@@ -94,7 +96,7 @@ def test_incomplete_history_is_mentioned(broker: TestBroker, channel: Channel) -
 
 def test_virtual_host_shows_only_its_own_activity(broker: TestBroker, channel: Channel) -> None:
     channel.publish("", "q", b"1")
-    assert broker.at("other")._summary() == ""
+    assert new_vhost(broker, "other")._summary() == ""
 
 
 def test_summary_of_a_deleted_virtual_host_is_empty(broker: TestBroker) -> None:

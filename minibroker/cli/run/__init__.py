@@ -37,8 +37,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
         "The options are those of `minibroker serve`. The broker's whole log is shown "
         "only with --log-level. Exit status: that of the command, or 2 if the broker or an --app "
-        "cannot start, or a script fails. It is 1 if the command passes, but an --app fails or "
-        "--explore finds a problem or an unproven queue."
+        "cannot start, or a script fails. It is 1 if the command passes, but an --app fails, a "
+        "fault of --test never fires, or --explore finds a problem or an unproven queue."
     )
     setup_options.add_arguments(parser)
     _add_application_arguments(parser)
@@ -160,5 +160,9 @@ def _run_once(given: Mapping[str, Any], command: list[str]) -> int:
             command = [*tool_command(server.tools, command[0]), *command[1:]]
         run = partial(run_command, command, environment)
         if given["app"]:
-            return applications.run_beside(run, given, environment, server.node)
-        return run()
+            run = partial(applications.run_beside, run, given, environment, server.node)
+        if status := run():
+            return status
+        for text in (unused := server.unused_faults()):
+            report(f"{text}; if it does not have to fire, make it optional")
+        return int(bool(unused))

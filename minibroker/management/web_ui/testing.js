@@ -59,7 +59,7 @@ export const testing = {
       action: "Inject",
       act: (values) => act("test/faults/now", { do: values.do, ...(values.connection && { connection: values.connection }) })(),
     });
-    const messageFaults = h("div", { class: "bar" }, TRIGGERED_FAULTS.map(([body, text]) => button(text, act(FAULTS, body))));
+    const messageFaults = h("div", { class: "bar" }, TRIGGERED_FAULTS.map(([body, text]) => button(text, act(FAULTS, { ...body, optional: true }))));
     return [
       h(
         "div",

@@ -27,10 +27,12 @@ from ..processes.supervised import ApplicationProcess, Supervisor
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames
 from .errors import is_connection_error
-from .run import ConsumerRun, ConsumerState, ErrorTypes
+from .run import ConsumerRun, ConsumerState, ErrorTypes, checked_error_types
 
 CRASH_EXIT_TIMEOUT = 1.5
 """Seconds for a crashed consumer's function to exit before it is called again regardless."""
+TASK_EVENTS = {"CELERY_WORKER_TASK_EVENTS": "1"}
+"""Makes `celery worker` report how its tasks end. It reads each option from such a variable."""
 RESTART_DELAY = 0.02
 """Seconds before a supervised consumer is started again, so that a crash loop does not spin."""
 
@@ -109,14 +111,20 @@ class Consumers:
         clients: Access to the broker's client connections.
         faults: The broker's faults, if it has any.
         url: Returns the broker's AMQP URL.
+        expected_errors: The exception classes that all of the consumers may raise.
     """
 
     def __init__(
-        self, clients: Clients, faults: Faults | None = None, url: Callable[[], str] = str
+        self,
+        clients: Clients,
+        faults: Faults | None = None,
+        url: Callable[[], str] = str,
+        expected_errors: ErrorTypes = (),
     ) -> None:
         self._clients = clients
         self._faults = faults
         self._url = url
+        self._expected_errors = expected_errors
         self._running: list[ConsumerThread | ApplicationProcess] = []
 
     def __call__(
@@ -140,8 +148,8 @@ class Consumers:
             consumes: The queues that must have a consumer before this call returns. `True` waits
                 for a consumer on any queue. `False` does not wait, which suits code that polls with
                 `basic.get`.
-            expected_errors: The exception classes that callbacks, tasks and threads of the
-                consumer may raise, for example to make aio-pika reject a message. Any other
+            expected_errors: The exception classes that callbacks, handlers, tasks and threads of
+                the consumer may raise, for example to make aio-pika reject a message. Any other
                 exception that they do not handle is re-raised like one from `run`.
 
         Returns:
@@ -152,7 +160,8 @@ class Consumers:
             RuntimeError: `run` returned before it was seen consuming.
         """
         queues = () if isinstance(consumes, bool) else require_list("consumes", consumes)
-        started = ConsumerThread(self._clients, run, arguments, stop, self._faults, expected_errors)
+        expected = checked_error_types(expected_errors, self._expected_errors)
+        started = ConsumerThread(self._clients, run, arguments, stop, self._faults, expected)
         self._running.append(started)
         if consumes:
             self._wait_until_consuming(started, queues)
@@ -210,7 +219,7 @@ class Consumers:
         """
         queues = () if isinstance(consumes, bool) else require_list("consumes", consumes)
         readiness = Readiness(queues, [port] if port else [], True, timeout)
-        variables = {**os.environ, **address_variables(self._url()), **(env or {})}
+        variables = {**os.environ, **address_variables(self._url()), **TASK_EVENTS, **(env or {})}
         started = ApplicationProcess(
             Command(command, variables, cwd),
             readiness if consumes or port else None,

@@ -11,27 +11,12 @@ from typing import Any
 
 from ..libraries import (
     CALLBACK_LOGS,
-    DISPATCHERS,
     Role,
-    imported_methods,
     module_of,
     role_of_module,
 )
 from ..patches.installer import Function, install
 from ..patches.origins import current_owner
-
-MAX_HANDLER_ERRORS, MAX_FRAMES = 3, 3
-handler_errors: list[str] = []
-"""The tracebacks for which a framework has rejected messages. The pytest plugin clears them."""
-
-
-def record_handler_error(consumer: str, error: Exception) -> None:
-    """Keep a handler's exception for the report of the current test, unless it is a repetition."""
-    if len(handler_errors) < MAX_HANDLER_ERRORS:
-        lines = traceback.format_exception(error, limit=-MAX_FRAMES)
-        text = f"A handler of consumer {consumer!r} raised:\n{''.join(lines)}"
-        if text not in handler_errors:
-            handler_errors.append(text)
 
 
 def watch_callback_logs(holder: object) -> None:
@@ -40,22 +25,6 @@ def watch_callback_logs(holder: object) -> None:
     A handler or filter would miss it whenever the program has disabled these loggers.
     """
     install(holder, [(logging.getLogger(name), "error", _wrap_error) for name in CALLBACK_LOGS])
-    install(holder, [(kind, name, _wrap_dispatch) for kind, name in imported_methods(DISPATCHERS)])
-
-
-def _wrap_dispatch(real: Function) -> Function:
-    @wraps(real)
-    async def dispatch(*arguments: Any, **options: Any) -> Any:
-        try:
-            return await real(*arguments, **options)
-        except Exception as error:
-            # FastStream's own subclasses, such as `StopConsume`, are instructions to it.
-            is_error = all(each.__name__ != "IgnoredException" for each in type(error).__mro__)
-            if is_error and (owner := current_owner()):
-                owner.on_handler_error(error)
-            raise
-
-    return dispatch
 
 
 def _wrap_error(real: Function) -> Function:

@@ -37,7 +37,6 @@ from .errors import (
     comes_from_client,
     is_connection_error,
     is_internal,
-    record_handler_error,
     watch_callback_logs,
 )
 from .handoffs import Handoffs
@@ -185,10 +184,9 @@ class ConsumerRun:
         """Record an exception that a callback or thread did not handle."""
         self._record(error, self.consumer.is_disrupted)
 
-    def on_handler_error(self, error: Exception) -> None:
-        """Keep an exception for the report. Raising is the ordinary way to reject a message."""
-        if not self._is_expected(error, self.consumer.is_disrupted):
-            record_handler_error(self.consumer.name, error)
+    def expects(self, error: BaseException) -> bool:
+        """Return whether a handler of the consumer may raise this exception now."""
+        return self._is_expected(error, self.consumer.is_disrupted)
 
     def _record(self, error: BaseException, is_disrupted: bool) -> None:
         if not self.consumer.unhandled and not self._is_expected(error, is_disrupted):
@@ -250,6 +248,15 @@ class ConsumerRun:
             unrelated = {self.thread, self.consumer.test_thread, *self.acking}
             self._handoffs.discard(self.has_wrapped_ack, unrelated)
         self.consumer.crash()
+
+
+def checked_error_types(*given: Any) -> tuple[type[BaseException], ...]:
+    """Return the classes in values of `expected_errors`. Raises TypeError for anything else."""
+    kinds = [it for each in given for it in (each if isinstance(each, tuple | list) else [each])]
+    for each in kinds:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise TypeError(f"expected_errors takes exception classes, not {each!r}")
+    return tuple(kinds)
 
 
 def _wrap_sleep(real: Function) -> Function:

@@ -146,9 +146,8 @@ def _properties(request: Request) -> Properties:
 
 
 def _reset(target: Target, request: Request) -> object:
-    unused = target.take_unused_faults()
     target.reset()
-    return {**_vhosts(target, request), "never_happened": unused}
+    return _vhosts(target, request)
 
 
 def _vhosts(target: Target, _: Request) -> dict[str, object]:
@@ -246,7 +245,7 @@ BROKER_ROUTES = (
         "/reset",
         _reset,
         "close all connections, delete all contents and clear the history; the clock is not "
-        "reset. `never_happened` lists the faults that never fired",
+        "reset. If a fault has never fired, the reply is 409, but the broker is reset",
     ),
     Route("GET", "/vhosts", _vhosts, "list the virtual hosts with their URLs"),
     Route(

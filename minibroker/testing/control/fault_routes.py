@@ -88,6 +88,8 @@ def _add(target: Target, request: Request) -> object:
                 fault.times(request.integer("times"))
             for name in names:
                 ACTIONS[name](fault, request)
+            if request.boolean("optional"):
+                fault.optional()
         except BaseException:
             faults.at[fault.trigger.kind].remove(fault)
             fault.optional()
@@ -169,6 +171,7 @@ def _faults(target: Target, _: Request) -> object:
             "killed": target.broker.killed,
             "waiting": [_fault_view(each) for each in waiting if not each.trigger.is_explored],
             "happened": [_record_view(each) for each in faults.happened],
+            "not_happened": faults.not_happened,
         }
 
 
@@ -214,8 +217,9 @@ FAULT_ROUTES = (
         "inject a fault `at` a publish, delivery, ack, get, declare, requeue or connect. It "
         "fires at the next such event, or at the event with this `number`, counted from now; "
         "with `every`, at each multiple of `number`. It can also fire several `times` in a row, "
-        "or randomly with a `chance` from 0 to 1. `do` is one action or a list of actions",
-        (*TRIGGER_FIELDS, *FILTER_FIELDS, *ACTION_FIELDS),
+        "or randomly with a `chance` from 0 to 1. `do` is one action or a list of actions. "
+        "Unless it is `optional`, it must fire before the next `/reset` or `/empty`",
+        (*TRIGGER_FIELDS, *FILTER_FIELDS, *ACTION_FIELDS, "optional"),
     ),
     Route(
         "POST",

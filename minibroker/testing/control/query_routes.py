@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -9,6 +10,7 @@ from ...common.text_values import split_commas
 from ..assertions import PROPERTIES
 from ..kit_broker import TestVHost
 from ..matching import ANYTHING
+from ..negative import FindProblems, main_problem
 from ..settling.settler import SettleRequest
 from . import views
 from .endpoint import HttpError
@@ -76,10 +78,14 @@ def _collecting_warning(target: Target, request: Request) -> tuple[TestVHost, di
     vhost: Any = target.at(request.vhost)  # a new object for each request
     reply: dict[str, str] = {}
     vhost._warn = partial(reply.setdefault, "warning")
-    # The end of the test is unknown here, so the names are checked at once.
-    vhost._check_names_later = lambda criteria, find: vhost._warn_about_query(
-        criteria, find(criteria, vhost._names(), vhost._all_published())
-    )
+
+    def check_names(criteria: Mapping[str, object], find: FindProblems) -> None:
+        """Only warn, because the test may be polling for a name that is declared later."""
+        problems = find(criteria, vhost._names(), vhost._all_published())
+        if problem := main_problem("query", criteria, problems):
+            vhost._warn(problem.text)
+
+    vhost._check_names_later = check_names
     return vhost, reply
 
 
@@ -141,10 +147,8 @@ def _ignore_unacked(target: Target, request: Request) -> object:
 
 
 def _empty(target: Target, request: Request) -> object:
-    test_vhost = target.at(request.vhost)
-    unused = target.take_unused_faults(request.vhost)
-    test_vhost.empty(request.number("timeout", 5.0))
-    return {"vhost": request.vhost, "never_happened": unused}
+    target.at(request.vhost).empty(request.number("timeout", 5.0))
+    return {"vhost": request.vhost}
 
 
 def _errors(target: Target, request: Request) -> object:
@@ -213,8 +217,8 @@ QUERY_ROUTES = (
         "POST",
         "/assert/not_published",
         _assert_not_published,
-        "assert that no matching message was published; otherwise 409 with the matches. If the "
-        "criteria can never match, the reply has a `warning`",
+        "assert that no matching message was published; otherwise 409 with the matches. An "
+        "evident mistake in the criteria, such as a misspelled name, is also 409",
         (*PUBLISHED_FIELDS, "within"),
     ),
     Route(
@@ -238,9 +242,8 @@ QUERY_ROUTES = (
         _settle,
         "wait until nothing is in flight, in `vhost` or else in all virtual hosts. After "
         "`timeout` seconds (default 5), 409 with the reasons in `holds`. `consumed` is a "
-        "comma-separated list of queues that must have a consumer. If only a consumer that a "
-        "fault disconnected is missing, the reply has `settled: false` and a `warning`; "
-        "`wait_for_reconnect: false` does not wait for such a consumer",
+        "comma-separated list of queues that must have a consumer. `wait_for_reconnect: false` "
+        "does not wait for a consumer that a fault has disconnected",
         ("vhost", "timeout", "consumed", "wait_for_reconnect"),
     ),
     Route(
@@ -256,7 +259,8 @@ QUERY_ROUTES = (
         "/empty",
         _empty,
         "remove all messages and faults and clear the history, while clients stay connected. "
-        "After `timeout` seconds (default 5), 409 with the reasons in `holds`",
+        "After `timeout` seconds (default 5), 409 with the reasons in `holds`. A fault that "
+        "has never fired is also 409",
         ("vhost", "timeout"),
     ),
     Route(

@@ -59,8 +59,7 @@ class Target:
 
     def at(self, name: str) -> TestVHost:
         """Return the test kit's view of the virtual host with this name."""
-        self.vhost(name)
-        return self.broker.at(name)
+        return self.broker.at(self.vhost(name).name)
 
     def queue(self, vhost: str, name: str) -> BaseQueue:
         """Return the queue with this name. The caller holds the broker's lock."""
@@ -147,18 +146,16 @@ class Target:
         """Return the user that publishes when a request names none: the first user, or guest."""
         return next(iter(self.broker.users.by_name), GUEST)
 
-    def take_unused_faults(self, vhost: str | None = None) -> list[str]:
-        """Take the faults that never fired, and describe each with its closest miss."""
-        return [each.text for each in self.broker.faults._take_unused(vhost)]
-
     def reset(self) -> None:
         """Restore the broker's initial state, except for the time; see `TestBroker.reset`."""
         users = [user.copy() for user in self.broker.users.by_name.values()]
-        self.broker.reset()
-        for name in self._initial_vhosts:
-            self.broker.add_vhost(name)
-            for user in users:  # permissions were deleted with the virtual host
-                self._copy_permissions(user, name, name)
+        try:
+            self.broker.reset()
+        finally:  # it reports an unused fault after its work
+            for name in self._initial_vhosts:
+                self.broker.add_vhost(name)
+                for user in users:  # permissions were deleted with the virtual host
+                    self._copy_permissions(user, name, name)
 
 
 def connection_number(connection: Connection) -> int:

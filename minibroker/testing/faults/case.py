@@ -57,7 +57,7 @@ class Action:
     applies: Callable[[Case], bool] = lambda _: True
     """Returns whether the action has any effect on a given event."""
     precondition: str = ""
-    """A description of the condition that `applies` checks, for use in warnings."""
+    """A description of the condition that `applies` checks, for the report of an unused fault."""
     closes: bool = False
     """Whether the action closes the client's channel or connection."""
     later: Callable[[Case], None] | None = None

@@ -189,9 +189,7 @@ class Fault:
         return self
 
     def optional(self) -> Fault:
-        """Allow the fault never to fire.
-
-        By default an unused fault causes a warning, or fails the test in strict mode.
+        """Allow the fault never to fire, which otherwise fails the test.
 
         Returns:
             This fault.
@@ -566,8 +564,7 @@ class Fault:
         """Call a function each time the fault fires.
 
         The function runs with the broker's lock held, possibly in a server thread, so it must not
-        block. If it raises in a server thread, the exception is reported as a warning, or fails the
-        test in strict mode.
+        block. If it raises in a server thread, the test fails.
 
         Args:
             function: Receives a `Case` with the attributes `kind`, `connection`, `message` and

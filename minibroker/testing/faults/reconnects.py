@@ -108,14 +108,10 @@ class Reconnects:
         del self._expected[consumer]
         return False
 
-    def forget(self, consumers: Iterable[Consumer]) -> None:
-        """Stop waiting for these consumers."""
-        for each in consumers:
-            self._expected.pop(each, None)
-
     def clear(self, vhost: str | None = None) -> None:
         """Stop waiting for the consumers of one virtual host, or of all for `None`."""
-        self.forget([each for each in self._expected if vhost in {None, each.queue.vhost.name}])
+        for each in [it for it in self._expected if vhost in {None, it.queue.vhost.name}]:
+            del self._expected[each]
 
 
 def is_temporary(queue: BaseQueue) -> bool:

@@ -146,7 +146,7 @@ class Trigger:
 
 
 MAX_EXAMPLES = 3
-"""Maximum number of actual values that a warning lists."""
+"""Maximum number of actual values that a report lists."""
 
 
 @dataclass(slots=True)
@@ -159,10 +159,10 @@ class UnusedFault:
     """The file name and line number where the fault was created."""
 
 
-def describe_unused(unused: Iterable[UnusedFault]) -> str:
+def describe_unused(unused: Iterable[UnusedFault]) -> list[str]:
     """Format unused faults for a failure message, with a hint about `optional()`."""
     lines = [f"{each.line[0]}:{each.line[1]}: {each.text}" for each in unused]
-    return "\n".join([*lines, "if a fault does not have to fire, add .optional()"] if lines else [])
+    return [*lines, "if a fault does not have to fire, make it optional()"] if lines else []
 
 
 def explain_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:

@@ -1,7 +1,7 @@
 """Runs the lint rules and formats their findings.
 
 A rule is silenced by its code. Adding a name pattern silences it only for matching queues,
-exchanges or connections: `ignore=["unread-queue", "unroutable-publish:celeryev*"]`.
+exchanges or connections: `ignore=["unread-queue", "unroutable-publish:audit*"]`.
 """
 
 from __future__ import annotations

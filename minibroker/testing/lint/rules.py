@@ -212,12 +212,18 @@ def transient_in_durable(usage: Usage) -> Findings:
 def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
     """Yield the messages that were silently dropped as unroutable.
 
-    Direct replies are excluded: dropping a reply whose requester is gone is intended.
+    Direct replies are excluded: dropping a reply whose requester is gone is intended. So are
+    Celery's events, which a worker sends even if nothing monitors it.
     """
     for each in usage.publications:
         message = each.message
         is_reply = not message.exchange and is_reply_address(message.routing_key)
-        if each.unroutable and not is_reply and not usage.recorder.count(each.message, "returned"):
+        is_optional = is_reply or message.exchange == "celeryev"
+        if (
+            each.unroutable
+            and not is_optional
+            and not usage.recorder.count(each.message, "returned")
+        ):
             yield each
 
 

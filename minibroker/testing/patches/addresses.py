@@ -19,7 +19,7 @@ from math import inf
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from .client_sockets import after_connect, before_connect
+from .client_sockets import after_connect, before_connect, is_watched
 from .installer import Patch, install, release, uvloop_class
 from .origins import ConsumerCrashed
 
@@ -28,11 +28,18 @@ LOOPBACK = "127.0.0.1"
 LOOPBACK_V6_MAPPED = f"::ffff:{LOOPBACK}"
 """The loopback address for an IPv6 socket."""
 LOCAL_HOSTS = ("localhost", LOOPBACK, "::1")
+WRONG_BROKER = (
+    "this test has a test broker, but its application tried to connect to localhost:{}: pass it "
+    "broker.url, or request the broker_localhost fixture before the fixtures that connect. For a "
+    "connection that outlives the test, set minibroker_localhost"
+)
 
 # There are no locks, because a signal, garbage collection or fork can interrupt a thread in this
 # module. Each update to the following variables is a single atomic operation.
 _redirects: list[tuple[Address, int | Callable[[], int]]] = []
 """The active redirects, each from an address to a local port. The last matching one wins."""
+_guards: dict[object, tuple[int, list[str]]] = {}
+"""The local ports that must not be reached, each with the reports of the attempts."""
 _sequence = count()
 _ended: dict[Address, int] = {}
 """The addresses whose redirect has ended, each with the sequence number at that time."""
@@ -69,6 +76,34 @@ def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterato
             patch_sockets(_has_leftover_threads)
             release(_has_leftover_threads, _has_leftover_threads)
         release(holder)
+
+
+@contextmanager
+def guarded(port: int) -> Iterator[list[str]]:
+    """Block this process's connections to a port of localhost, unless they reach a test broker.
+
+    An attempt raises `AssertionError`, which clients do not retry. The application may hide that
+    error, so its text is also added to the list that this yields.
+    """
+    holder, attempts = object(), list[str]()
+    patch_sockets(holder)
+    _guards[holder] = port, attempts
+    try:
+        yield attempts
+    finally:
+        del _guards[holder]
+        release(holder)
+
+
+def _check_guards(host: object, port: object) -> None:
+    for guarded_port, attempts in list(_guards.values()):
+        if (
+            port == guarded_port
+            and str(host).lower() in LOCAL_HOSTS
+            and not is_watched(guarded_port)
+        ):
+            attempts.append(WRONG_BROKER.format(port))
+            raise AssertionError(attempts[-1])
 
 
 def _has_leftover_threads() -> bool:
@@ -131,8 +166,9 @@ def _connect(sock: socket.socket, address: Any, connect: Callable[[Any], Any]) -
     is_tcp = isinstance(destination, tuple) and sock.type == socket.SOCK_STREAM
     port: Any = destination[1] if is_tcp and len(destination) > 1 else None
     try:
+        _check_guards(destination[0] if port else None, port)
         client = before_connect(port)
-    except ConsumerCrashed:
+    except ConsumerCrashed, AssertionError:
         sock.close()  # `socket.create_connection` closes its socket only after an `OSError`
         raise
     try:
@@ -188,6 +224,7 @@ def _wrap_create_connection(real: Callable[..., Any]) -> Callable[..., Any]:
         target = _target(host, port)
         if target is not None:
             host, port = LOOPBACK, target
+        _check_guards(host, port)
         client = before_connect(port)
         connected = await real(self, factory, host, port, **kwargs)
         if client is not None and (sock := connected[0].get_extra_info("socket")) is not None:

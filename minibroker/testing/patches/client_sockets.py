@@ -61,6 +61,11 @@ def unwatch_port(port: int) -> None:
     _refusals.pop(port, None)
 
 
+def is_watched(port: int) -> bool:
+    """Return whether a test broker has this port."""
+    return port in _refusals
+
+
 def before_connect(port: object) -> ClientSocket | None:
     """Return the record for a new connection, or `None` if no test broker has this port.
 

@@ -109,8 +109,9 @@ class Owner(Supervised, Protocol):
     def on_error(self, error: BaseException) -> None:
         """Record an exception that a callback or thread did not handle."""
 
-    def on_handler_error(self, error: Exception) -> None:
-        """Record an exception for which a framework rejects the message."""
+    def expects(self, error: BaseException) -> bool:
+        """Return whether a handler of the consumer may raise this exception now."""
+        ...
 
     def watch_future(self, future: Any) -> None:
         """Record the exception of a task or future, unless other code retrieves it."""

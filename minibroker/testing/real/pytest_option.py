@@ -21,7 +21,7 @@ WORKER_PLACEHOLDER = "{worker}"
 """The placeholder in the URL for the pytest-xdist worker name: `gw0`, `gw1`, ..."""
 SERVER = pytest.StashKey[RealServer]()
 IGNORED_OPTIONS = tuple(f"--minibroker-{each}" for each in ("profile", "clock", "lint", "strict"))
-ALLOWED_MARKER_SETTINGS = {"clock", "plugins", "strict"}
+ALLOWED_MARKER_SETTINGS = {"clock", "expected_errors", "plugins", "strict"}
 """The settings of the `broker` marker that do not prevent running on a real broker."""
 
 

@@ -63,7 +63,7 @@ class SettleRequest:
     consumed: Collection[str] = ()
     wait_for_reconnect: bool = True
     warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
-    """Receives the report about consumers that did not reconnect, or are still in a callback."""
+    """Receives the report about consumers that are still in a callback."""
 
 
 def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
@@ -79,11 +79,9 @@ def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
 class Settler:
     """Waits for the clients of one broker. Thread-safe."""
 
-    def __init__(
-        self, broker: Broker, activity: Activity, faults: Faults, is_strict: Callable[[], bool]
-    ) -> None:
+    def __init__(self, broker: Broker, activity: Activity, faults: Faults) -> None:
         self._broker, self._activity, self._faults = broker, activity, faults
-        self._recorder, self._is_strict = activity.recorder, is_strict
+        self._recorder = activity.recorder
         self._busy_timeout = THREAD_TIMEOUT
         """Seconds that a query waits for busy threads. It is halved each time that it expires."""
         self._changed = self._recorder.activity
@@ -217,7 +215,7 @@ class Settler:
             ]
 
     def _on_timeout(self, request: SettleRequest, scope: Scope, deadline: Deadline) -> None:
-        """Raise `NotSettled`, or only warn about disconnected consumers and running callbacks."""
+        """Raise `NotSettled`, or only warn about running callbacks."""
         __tracebackhide__ = True
         reconnects = self._faults.reconnects
         with self._changed:
@@ -225,14 +223,9 @@ class Settler:
             missing = reconnects.missing(request.vhosts()) if is_awaited else {}
         hints = "" if scope.in_own_loop else blocked_loop_hint(), RECONNECT_HINT * bool(missing)
         error = self._not_settled(request, scope, deadline, "\n".join(filter(None, hints)))
-        if missing and self._is_strict():
+        if missing or not self._is_settled(request, replace(scope, kinds=IN_FLIGHT)):
             raise error
-        if not self._is_settled(request, replace(scope, kinds=IN_FLIGHT)):
-            raise error
-        with self._changed:
-            reconnects.forget(missing)
-        callbacks = self._activity.abandon_callbacks(scope, "settle")
-        for text in filter(None, [str(error) * bool(missing), callbacks]):
+        if text := self._activity.abandon_callbacks(scope, "settle"):
             request.warn(text)
 
     def wait_for_change(self, seconds: float = SHORT_POLL_INTERVAL) -> None:

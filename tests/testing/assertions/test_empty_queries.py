@@ -1,4 +1,4 @@
-"""A query that could never have returned a message causes a warning, also in strict mode."""
+"""A query that could never have returned a message fails the test."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 import pytest
 
 from minibroker.common.advice import UsageWarning
+
+from ..vhosts import new_vhost
 
 
 def declare(target):
@@ -23,6 +25,7 @@ def declare(target):
     [
         (lambda it: it.dead_letters("refnuds"), "did you mean 'refunds'"),
         (lambda it: it.dead_letters(to="shop"), "'shop' is an exchange"),
+        (lambda it: it.published("refunds"), "'refunds' is a queue"),
         (lambda it: it.published("shops"), "did you mean 'shop'"),
         (lambda it: it.published("shop", "order.*"), "is compared literally"),
         (lambda it: it.published(routing_key="refunds"), "with other routing keys"),
@@ -30,12 +33,19 @@ def declare(target):
 )
 @pytest.mark.parametrize("end", ["broker.close", "broker.reset", "vhost.close", "vhost.empty"])
 def test_wrong_name_is_reported_once_at_the_end_of_the_test(broker, query, text, end):
-    broker.strict, vhost = True, broker.at("shop")
+    vhost = new_vhost(broker, "shop")
     declare(vhost)
     assert query(vhost) == query(vhost) == []
     owner, method = end.split(".")
-    with pytest.warns(UsageWarning, match=text) as warned:
+    with pytest.raises(AssertionError, match=rf"test_empty_queries.py:\d+: .*{text}") as raised:
         getattr(broker if owner == "broker" else vhost, method)()
+    assert len(str(raised.value).splitlines()) == 1
+
+
+def test_name_that_the_application_may_declare_on_demand_only_warns(broker):
+    assert broker.published("refunds") == []
+    with pytest.warns(UsageWarning, match="no exchange 'refunds' has existed") as warned:
+        broker.close()
     assert [each.filename for each in warned] == [__file__]
 
 
@@ -50,11 +60,9 @@ def test_wrong_name_is_reported_once_at_the_end_of_the_test(broker, query, text,
     ],
 )
 def test_wrong_type_is_reported_immediately(broker, query, text):
-    broker.strict = True
     declare(broker)
-    with pytest.warns(UsageWarning, match=text) as warned:
-        assert query(broker) == []
-    assert [each.filename for each in warned] == [__file__]
+    with pytest.raises(AssertionError, match=text):
+        query(broker)
 
 
 def test_polling_before_the_declarations_causes_no_warning(broker, channel, recwarn):

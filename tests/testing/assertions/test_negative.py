@@ -28,10 +28,10 @@ def traffic(channel):
 
 
 POSSIBLY_CORRECT = [
-    (lambda it: it.assert_not_published("shops"), "no exchange 'shops' .* did you mean 'shop'"),
+    (lambda it: it.assert_not_published("shop2"), "no exchange 'shop2' .* did you mean 'shop'"),
     (lambda it: it.assert_published("nowhere", times=0), "no exchange 'nowhere' has existed$"),
     (lambda it: it.assert_not_published(body={"id": 7}), "'application/protobuf' cannot be"),
-    (lambda it: it.assert_dead_lettered("refund", times=0), "did you mean 'refunds'"),
+    (lambda it: it.assert_dead_lettered("refunds.eu", times=0), "did you mean 'refunds'"),
 ]
 MISTAKES = [
     (lambda it: it.assert_not_published("nowhere", "order.*"), "is compared literally"),
@@ -48,30 +48,68 @@ MISTAKES = [
 
 
 @pytest.mark.parametrize(("check", "text"), POSSIBLY_CORRECT)
-def test_criteria_of_a_possibly_correct_test_only_warn_in_strict_mode(broker, check, text):
-    broker.strict = True
-    with pytest.warns(UsageWarning, match=f"can never match: .*{text}"):
-        check(broker)
-
-
-@pytest.mark.parametrize(("check", "text"), MISTAKES)
-def test_a_mistake_warns_or_fails_in_strict_mode(broker, check, text):
+def test_criteria_of_a_possibly_correct_test_only_warn(broker, check, text):
     with pytest.warns(UsageWarning, match=f"can never match: .*{text}") as warned:
         check(broker)
     assert [each.filename for each in warned] == [__file__]
-    broker.strict = True
-    with pytest.raises(AssertionError, match=text):
+
+
+@pytest.mark.parametrize(("check", "text"), MISTAKES)
+def test_a_mistake_fails(broker, check, text):
+    with pytest.raises(AssertionError, match=f"can never match: .*{text}"):
         check(broker)
 
 
-def test_query_warns_about_a_queue_in_place_of_the_exchange(broker):
-    with pytest.warns(UsageWarning, match="'refunds' is a queue") as warned:
-        assert not broker.published("refunds")
-    assert [each.filename for each in warned] == [__file__]
+@pytest.mark.parametrize(
+    ("known", "name", "is_typo"),
+    [
+        ("invoices", "invoice", True),
+        ("invoices", "iinvoices", True),
+        ("invoices", "invoises", True),
+        ("invoices", "invocies", True),
+        ("invoices", "Invoices", True),
+        ("billing.events", "biling.events", True),
+        ("billing.events", "billing_events", True),
+        ("billing.events", "billingevents", True),
+        ("invoices", "invoices2", False),
+        ("invoices", "voices", False),
+        ("invoices", "invoices.a", False),
+        ("events.v1", "events.v2", False),
+        ("shard12", "shard21", False),
+        ("orders.us", "orders.uk", False),
+        ("billing.events", "biling.event", False),
+    ],
+)
+@pytest.mark.parametrize(
+    "check",
+    [
+        lambda it, name: it.assert_not_published(name),
+        lambda it, name: it.assert_not_published(routing_key=name),
+        lambda it, name: it.assert_dead_lettered(name, times=0),
+    ],
+    ids=["exchange", "routing key", "queue"],
+)
+def test_name_that_differs_by_one_letter_fails(
+    broker, channel, recwarn, check, known, name, is_typo
+):
+    channel.declare_exchange(known)
+    channel.declare_queue(known)
+    if is_typo:
+        with pytest.raises(AssertionError, match=f"did you mean '{known}'"):
+            check(broker, name)
+        channel.declare_exchange(name)
+        channel.declare_queue(name)
+    check(broker, name)
+
+
+def test_routing_key_is_compared_with_the_bindings_but_not_with_other_messages(broker, channel):
+    broker.assert_not_published("shop", "order.refunds")
+    channel.bind_queue("refunds", "shop", "order.refund")
+    with pytest.raises(AssertionError, match=r"did you mean 'order\.refund'"):
+        broker.assert_not_published("shop", "order.refunds")
 
 
 def test_criteria_that_could_have_matched_are_accepted(broker, channel):
-    broker.strict = True
     channel.declare_exchange("gone")
     channel.delete_exchange("gone")
     channel.declare_queue("brief", exclusive=True)

@@ -11,6 +11,8 @@ import pytest
 from minibroker import Properties
 from minibroker.testing import TestBroker
 
+from ..vhosts import new_vhost
+
 
 def expired(broker: TestBroker) -> object:
     """Advance the clock, and assert that a message has expired."""
@@ -83,7 +85,7 @@ def test_lint_reports_findings_and_honors_ignore() -> None:
 
 
 def test_journey_is_limited_to_one_virtual_host() -> None:
-    with TestBroker() as broker, broker.at("shop") as shop:
+    with TestBroker() as broker, new_vhost(broker, "shop") as shop:
         shop.connect().channel().publish("", "nowhere", b"1", Properties(message_id="7"))
         assert shop.journey("7").what == ["published"]
         with pytest.raises(LookupError, match="no message with message_id '7'"):

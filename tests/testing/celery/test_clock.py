@@ -80,7 +80,8 @@ def test_retries_run_on_time_during_one_long_advance(
 ) -> None:
     def flaky(task: Any) -> None:
         application.done.append((task.request.retries, clock.now() - 1_893_456_000_000))
-        raise task.retry(countdown=60 * 10**task.request.retries)
+        if task.request.retries < task.max_retries:
+            raise task.retry(countdown=60 * 10**task.request.retries)
 
     options: dict[str, Any] = {"bind": True, "max_retries": 2, "acks_late": True}
     task = application.app.task(name="flaky", shared=False, **options)(flaky)

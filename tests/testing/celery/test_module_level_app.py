@@ -1,4 +1,4 @@
-"""A Celery application in a module works in every test, and its task errors can fail a test."""
+"""A Celery application in a module works in every test, and a task's exception fails its test."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.integration
 TASKS = """
 import pathlib, time
 from celery import Celery
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Reject
 
 app = Celery("tasks", broker="amqp://localhost")
 
@@ -22,6 +22,10 @@ def charge(task, failures):
         raise KeyError("no card")
     return "charged"
 
+@app.task(acks_late=True)
+def reject():
+    raise Reject("no stock", requeue=False)
+
 @app.task
 def touch(path):
     if not path:
@@ -30,9 +34,9 @@ def touch(path):
     pathlib.Path(path).touch()
 """
 HEAD = """
-import sys, minibroker, pytest
+import os, sys, time, minibroker, pytest
 from celery.contrib.testing.worker import start_worker
-from tasks import app, charge, touch
+from tasks import app, charge, reject, touch
 """
 TWO_TESTS = """
 app.conf.result_backend = "rpc://"
@@ -103,8 +107,12 @@ def test_succeeds(): charge.delay(0)
 def test_succeeds_on_retry(): charge.delay(1)
 def test_fails_by_itself(): assert not charge.delay(2)
 def test_eager(): assert charge.apply([2]).failed()
-@pytest.mark.broker_allow_task_errors
-def test_allowed(): charge.delay(2)
+@pytest.mark.broker(expected_errors=LookupError)
+def test_expected(): charge.delay(2)
+@pytest.mark.broker(expected_errors=(OSError, ValueError))
+def test_other_error_expected(): charge.delay(2)
+def test_unregistered(): app.send_task("tasks.missing")
+def test_rejects(): reject.delay()
 def test_countdown(): charge.apply_async([2], countdown=600)
 """
 SETTLES = """
@@ -113,7 +121,54 @@ def test_settle_waits_for_the_work_after_the_ack(broker_server, tmp_path):
     broker_server.settle()
     assert (tmp_path / "done").exists()
 """
-OPTION = "-ominibroker_fail_on_task_error=true"
+RESULTS = """
+from celery import chain, chord, group
+app.conf.result_backend = "cache+memory://"
+
+def finished(result):
+    while not result.ready():
+        time.sleep(0.01)
+    return result
+
+def raises(result):
+    with pytest.raises(Exception, match="no card"):
+        result.get(timeout=30, interval=0.01)
+
+def test_get(): raises(charge.delay(2))
+def test_value(): assert charge.delay(2).get(propagate=False, interval=0.01).args == ("no card",)
+def test_state(): assert finished(charge.delay(2)).state == "FAILURE"
+def test_by_id(): assert finished(app.AsyncResult(charge.delay(2).id)).failed()
+def test_chain(): raises(chain(charge.si(2), charge.si(0))())
+def test_group(): raises(group(charge.si(2), charge.si(2))())
+def test_red_if_only_awaited(): finished(charge.delay(2))
+def test_red_if_another_is_retrieved(): charge.delay(2), raises(charge.delay(2))
+def test_red_if_the_worker_retrieves(): finished(chord([charge.si(2)], charge.si(0))())
+"""
+WITHOUT_FIXTURE = """
+from minibroker.kombu import use
+from minibroker.testing import TestBroker
+app.conf.broker_url = "minibroker+memory://"
+
+def charge_on(broker):
+    with broker, use(broker), start_worker(app, perform_ping_check=False):
+        charge.delay(2)
+        broker.settle()
+
+def test_unexpected():
+    with pytest.raises(AssertionError, match="(?s)raised KeyError.*expected_errors=KeyError"):
+        charge_on(TestBroker())
+
+def test_expected():
+    charge_on(TestBroker(expected_errors=KeyError))
+
+def test_task_of_another_broker(broker):
+    broker.connect()
+    app.conf.update(broker_url="memory://", broker_transport_options={"polling_interval": 0.01})
+    with start_worker(app, perform_ping_check=False):
+        charge.delay(2), touch.delay("done")
+        while not os.path.exists("done"):
+            time.sleep(0.01)
+"""
 
 
 @pytest.fixture
@@ -134,23 +189,34 @@ def test_results_arrive_after_an_in_process_broker_is_replaced(run):
 @pytest.mark.parametrize(
     "start", [THREAD, pytest.param(PROCESS, marks=needs_socket_owners)], ids=["thread", "process"]
 )
-def test_option_fails_only_a_test_whose_task_fails_for_good(run, start):
-    result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, OPTION, "-ominibroker_timeout=30")
-    result.assert_outcomes(passed=6, failed=2)
+def test_only_a_task_that_fails_for_good_fails_its_test(run, start):
+    result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, "-ominibroker_timeout=30")
+    result.assert_outcomes(passed=7, failed=4)
+    result.stdout.fnmatch_lines(["the task tasks.missing raised NotRegistered*"])
     report = ["the task tasks.charge raised KeyError('no card')", '*raise KeyError("no card")']
     result.stdout.fnmatch_lines(["*_ test_raises _*", *report, "*_ test_fails_by_itself*", *report])
 
 
-@pytest.mark.full
-def test_task_errors_are_ignored_by_default(run):
-    run(WORKER.format(start=THREAD) + OUTCOMES).assert_outcomes(passed=6, failed=1)
+def test_exception_that_the_test_retrieves_is_expected(run):
+    result = run(WORKER.format(start=THREAD) + RESULTS, "-rf")
+    result.assert_outcomes(passed=6, failed=3)
+    assert all("::test_red_" in each for each in result.outlines if each.startswith("FAILED"))
+
+
+def test_broker_without_the_fixture_raises_when_it_closes(run):
+    run(WITHOUT_FIXTURE).assert_outcomes(passed=3)
+
+
+def test_former_option_names_its_replacement(project):
+    result = project.run("", "-ominibroker_fail_on_task_error=true")
+    result.stderr.fnmatch_lines(["*remove minibroker_fail_on_task_error*expected_errors=*"])
 
 
 @pytest.mark.full
 @needs_socket_owners
 def test_worker_without_events_does_not_pass_unchecked(run):
     worker = WORKER.format(start=PROCESS.format({"CELERY_WORKER_TASK_EVENTS": ""}))
-    result = run(worker + OUTCOMES, OPTION, "-ktest_raises", "-ominibroker_timeout=1")
+    result = run(worker + OUTCOMES, "-ktest_raises", "-ominibroker_timeout=1")
     result.stdout.fnmatch_lines(["*the worker sent no task events*", "*1 failed*"])
 
 
@@ -158,4 +224,4 @@ def test_worker_without_events_does_not_pass_unchecked(run):
 @needs_socket_owners
 def test_task_that_reports_no_end_does_not_fail_its_test(run):
     test = "def test_it(broker_server): touch.delay(''), broker_server.settle()"
-    run(WORKER.format(start=PROCESS) + test, OPTION).assert_outcomes(passed=1)
+    run(WORKER.format(start=PROCESS) + test).assert_outcomes(passed=1)

@@ -158,22 +158,24 @@ def test_all_faults_can_be_removed(api: ControlClient, broker: TestBroker, chann
     assert "size (in bytes) and seed" in api.expect_error("POST", "/faults/split_writes", 400)
     api.post("/faults/refuse_logins")
     api.post("/faults/now", do="half_open")
-    assert api.expect_ok("DELETE", "/faults") == {"killed": False, "waiting": [], "happened": []}
+    left = api.expect_ok("DELETE", "/faults")
+    assert (left["waiting"], left["happened"], len(left["not_happened"])) == ([], [], 2)
     assert broker.faults.clients.split is None
-    api.post("/reset")  # aborts half-open connections
+    api.expect_error("POST", "/reset", 409)  # aborts half-open connections
     with pytest.raises(pika.exceptions.StreamLostError):
         channel.connection.process_data_events(20)
 
 
-def test_reset_reports_the_faults_that_never_fired(api: ControlClient, channel: Any) -> None:
+def test_reset_fails_for_the_faults_that_never_fired(api: ControlClient, channel: Any) -> None:
     api.post("/faults", at="publish", queue="qq", do="nack")
     api.expect_error("POST", "/faults", 400, at="publish", do="close_channel", code=320)
     channel.basic_publish("", "q", b"x")
-    assert api.post("/reset")["never_happened"] == [
-        "faults.after(publish=1, queue='qq').nack() never fired: no publish matched queue 'qq' "
-        "(seen: 'q')"
+    api.post("/faults", at="get", do="abort", optional=True)
+    assert api.expect_error("POST", "/reset", 409).splitlines()[:-1] == [
+        "POST /faults:0: faults.after(publish=1, queue='qq').nack() never fired: no publish "
+        "matched queue 'qq' (seen: 'q')"
     ]
-    assert api.post("/reset")["never_happened"] == []
+    api.post("/reset")
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
         channel.connection.process_data_events(20)
 

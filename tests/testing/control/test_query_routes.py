@@ -147,7 +147,7 @@ def test_empty_clears_the_broker_while_clients_stay_connected(
 ) -> None:
     publish(connection, b"old")
     api.post("/faults", at="publish", queue="ordres", do="nack")
-    assert "never fired" in api.post("/empty")["never_happened"][0]
+    assert "never fired" in api.expect_error("POST", "/empty", 409)
     assert api.get("/published")["published"] == []
     assert api.post("/assert/queue", name="orders", ready=0)
     assert not connection.closed
@@ -226,9 +226,7 @@ def test_settle_reports_a_consumer_that_a_fault_disconnected(
     connection.channel().consume("orders")
     api.post("/faults/now", do="abort")
     assert api.post("/settle", timeout=0, wait_for_reconnect=False)["settled"]
-    answer = api.post("/settle", timeout=0)
-    assert not answer["settled"]
-    assert "disconnected from queue 'orders'" in answer["warning"]
+    assert "disconnected from queue 'orders'" in api.expect_error("POST", "/settle", 409, timeout=0)
 
 
 def test_settle_skips_ignored_queues(api: ControlClient, connection: LocalConnection) -> None:
@@ -239,10 +237,13 @@ def test_settle_skips_ignored_queues(api: ControlClient, connection: LocalConnec
     assert api.post("/settle", timeout=0)["settled"]
 
 
-def test_negative_assertion_that_can_never_match_has_a_warning(api: ControlClient) -> None:
+def test_negative_assertion_fails_for_a_typo_and_warns_about_another_unknown_name(
+    api: ControlClient,
+) -> None:
     assert "warning" not in api.post("/assert/not_published", exchange="amq.topic", within=0.01)
-    reply = api.post("/assert/not_published", exchange="amq.topik")
-    assert reply["warning"].endswith("did you mean 'amq.topic'?")
+    error = api.expect_error("POST", "/assert/not_published", 409, exchange="amq.topik")
+    assert "did you mean 'amq.topic'?" in error
+    assert "has existed" in api.post("/assert/not_published", exchange="refunds")["warning"]
 
 
 def test_query_for_a_name_that_has_not_existed_has_a_warning(api: ControlClient) -> None:

@@ -24,6 +24,7 @@ from minibroker_client import Connection as Client
 
 from ...support.platforms import address_in_use, requires
 from ...support.ports import free_ports
+from ..vhosts import new_vhost
 from .outboxes import bodies
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
@@ -301,7 +302,7 @@ def test_kill_is_rejected_in_a_fault_callback(
 @pytest.mark.parametrize("logged", [False, True])
 def test_protected_virtual_host_survives_a_kill_but_not_a_reset(logged, tmp_path) -> None:
     with TestBroker(data=tmp_path if logged else None) as broker:
-        shop = broker.at("shop")
+        shop = new_vhost(broker, "shop")
         broker.describe_vhost("shop", protected=True)
         shop.connect().channel().declare_queue("q", durable=True)
         broker.restart()

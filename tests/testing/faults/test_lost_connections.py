@@ -23,6 +23,8 @@ from minibroker.testing.faults.faulty_socket import (
 from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost
 
+from ..vhosts import new_vhost
+
 
 def test_server_uses_faulty_sockets(broker: TestBroker, dial: Any) -> None:
     connection = dial()
@@ -168,7 +170,7 @@ def test_now_closes_only_the_selected_connections(broker: TestBroker, faults: Fa
 
 
 def test_now_selects_connections_of_all_virtual_hosts(broker: TestBroker, faults: Faults) -> None:
-    connections = [broker.connect(), broker.at("other").connect()]
+    connections = [broker.connect(), new_vhost(broker, "other").connect()]
     faults.now().abort()
     assert all(connection.closed for connection in connections)
 

@@ -20,6 +20,7 @@ from minibroker.testing.faults.faults import RefusingUsers
 from minibroker.testing.faults.faulty_socket import Split
 from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, connection_matches
 
+from ..vhosts import new_vhost
 from .outboxes import bodies, confirms, deliveries
 
 
@@ -398,7 +399,7 @@ def test_trigger_starts_counting_when_it_gets_an_action(faults: Faults, channel:
 def test_cleaning_up_a_virtual_host_keeps_the_faults_of_other_ones(
     broker: TestBroker, faults: Faults, channel: Channel, end: str
 ) -> None:
-    theirs = broker.at("theirs")
+    theirs = new_vhost(broker, "theirs")
     faults.on("publish", vhost="theirs").drop_message().optional()
     faults.on("publish").drop_message().optional()
     faults.on("get", vhost="/").abort()
@@ -411,7 +412,7 @@ def test_cleaning_up_a_virtual_host_keeps_the_faults_of_other_ones(
     channel.publish("", "q", b"3")
     assert confirms(channel) == [(2, False), (3, True)]
     assert [each.text[:15] for each in faults._take_unused()] == ["faults.on('get'"]
-    other = broker.at("theirs").connect().channel()
+    other = (new_vhost(broker, "theirs") if end == "close" else theirs).connect().channel()
     other.declare_queue("q")
     other.publish("", "q", b"4")
     assert [each.body for each in theirs.messages("q")] == [b"4"]

@@ -1,13 +1,11 @@
-"""Warnings and failures for faults that never fired."""
+"""Failures for faults that never fired."""
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 
 import pytest
 
-from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker_client import Connection
 from minibroker_client.exceptions import MiniBrokerClientError
@@ -113,38 +111,23 @@ def test_cleared_fault_is_still_reported(broker):
 
 
 @pytest.mark.parametrize("end", ["close", "reset"])
-def test_close_warns_at_the_line_that_created_the_fault(end):
+def test_error_names_the_line_that_created_the_fault(end):
     broker = TestBroker()
     broker.faults.on("publish").nack()
-    with pytest.warns(UsageWarning, match="there was no publish") as caught:
+    text = r"(?s)test_unused_faults.py:\d+: .*there was no publish.*optional\(\)"
+    with pytest.raises(AssertionError, match=text):
         getattr(broker, end)()
-    assert [each.filename for each in caught] == [__file__]
+    assert broker.closed == (end == "close")
     broker.close()
 
 
-def test_warning_stays_a_warning_under_the_error_filter():
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("error")
-        with TestBroker() as broker:
-            broker.faults.on("publish").nack()
-    assert [each.category for each in caught] == [UsageWarning]
-
-
-def test_strict_broker_raises_after_closing():
-    broker = TestBroker(strict=True)
-    broker.faults.on("publish").nack()
-    with pytest.raises(AssertionError, match=r"never fired(.|\n)*\.optional\(\)"):
-        broker.close()
-    assert broker.closed
-
-
-def test_unused_fault_does_not_mask_another_exception():
+def test_unused_fault_is_only_a_note_of_another_exception():
     def fail():
-        with TestBroker(strict=True) as broker:
+        with TestBroker() as broker:
             broker.faults.on("publish").nack()
             raise ZeroDivisionError
 
-    with pytest.raises(ZeroDivisionError):
+    with pytest.raises(ZeroDivisionError, match="never fired"):
         fail()
 
 

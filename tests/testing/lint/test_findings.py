@@ -12,6 +12,8 @@ from minibroker.testing.formatting import pluralize
 from minibroker.testing.lint import RULES, Finding, describe, lint
 from minibroker.testing.lint.rules import Usage
 
+from ..vhosts import new_vhost
+
 Found = Callable[..., list[str]]
 
 
@@ -111,7 +113,7 @@ def test_every_rule_has_a_description() -> None:
 
 
 def test_rules_see_only_their_own_virtual_host(broker: TestBroker) -> None:
-    for scope in (broker, broker.at("other")):
+    for scope in (broker, new_vhost(broker, "other")):
         channel = scope.connect().channel()
         channel.declare_queue("q")
         channel.publish("", "q", b"")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ..vhosts import new_vhost
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.testing import TestBroker
@@ -27,7 +29,7 @@ def test_only_open_connections_are_reported(broker: TestBroker, found: Found) ->
 def test_connection_of_another_virtual_host_is_not_reported(
     broker: TestBroker, found: Found
 ) -> None:
-    broker.at("other").connect()
+    new_vhost(broker, "other").connect()
     assert found("leaked-connection") == []
 
 

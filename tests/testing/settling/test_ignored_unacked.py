@@ -8,6 +8,8 @@ import pytest
 
 from minibroker.testing import NotSettled
 
+from ..vhosts import new_vhost
+
 
 def hold(vhost, queue):
     channel = vhost.connect().channel()
@@ -46,10 +48,10 @@ def test_advance_does_not_wait_for_a_worker_that_sleeps_on_a_delayed_message(bro
 
 def test_declaration_ends_with_its_virtual_host_or_a_reset(broker):
     broker.ignore_unacked("q")
-    with broker.at("shop") as shop:
+    with new_vhost(broker, "shop") as shop:
         shop.ignore_unacked("q")
     broker.reset()
-    for vhost in (broker, broker.at("shop")):
+    for vhost in (broker, new_vhost(broker, "shop")):
         hold(vhost, "q")
         with pytest.raises(NotSettled):
             vhost.settle(0)

@@ -8,6 +8,8 @@ import pytest
 from minibroker.errors import AMQPError
 from minibroker.testing import TestBroker
 
+from ..vhosts import new_vhost
+
 CLIENT = "Pika Python Client Library"
 
 
@@ -132,7 +134,7 @@ def test_aborted_connection_records_no_error(broker, remote):
 
 
 def test_errors_of_other_virtual_hosts_or_before_a_reset_are_excluded(broker):
-    other = broker.at("other")
+    other = new_vhost(broker, "other")
     for scope in (broker, other):
         with pytest.raises(AMQPError):
             scope.connect().channel().declare_queue("nothing", passive=True)

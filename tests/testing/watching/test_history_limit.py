@@ -9,6 +9,8 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.testing.watching import Recorder
 
+from ..vhosts import new_vhost
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import FieldValue
@@ -136,7 +138,7 @@ def test_history_gap_is_described_per_virtual_host(
     recorder.limit = 3
     publish(channel, 3)
     assert recorder.history_gap("/") == ""
-    broker.at("other").connect().channel().publish("", "nowhere", b"")
+    new_vhost(broker, "other").connect().channel().publish("", "nowhere", b"")
     assert recorder.history_gap("other") == ""
     assert recorder.history_gap("/") == (
         "the history of virtual host '/' is incomplete: the oldest message has been "
@@ -153,7 +155,7 @@ def test_history_gap_is_described_per_virtual_host(
 def test_forget_clears_only_one_virtual_host(
     broker: TestBroker, channel: Channel, recorder: Recorder
 ) -> None:
-    other = broker.at("other").connect().channel()
+    other = new_vhost(broker, "other").connect().channel()
     other.declare_queue("q")
     for each in (channel, other):
         publish(each, 1)

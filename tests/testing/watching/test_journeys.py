@@ -12,6 +12,8 @@ from minibroker.testing.matching import ANYTHING
 from minibroker.testing.reports import Journey
 from minibroker.wire.properties import Properties
 
+from ..vhosts import new_vhost
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
@@ -174,7 +176,7 @@ def test_error_mentions_evicted_messages(broker: TestBroker, channel: Channel) -
 
 def test_messages_of_another_virtual_host_are_not_found(broker: TestBroker) -> None:
     named = Properties(message_id="m1")
-    broker.at("other").connect().channel().publish("", "nowhere", b"", named)
+    new_vhost(broker, "other").connect().channel().publish("", "nowhere", b"", named)
     with pytest.raises(LookupError, match="known message IDs: none$"):
         broker.journey("m2")
 

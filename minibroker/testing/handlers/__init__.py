@@ -1,0 +1,1 @@
+"""Finds the exceptions of Celery tasks and FastStream handlers, which those frameworks only log."""

@@ -1,0 +1,155 @@
+"""Follows the Celery tasks that a test broker delivers, to find those that fail for good.
+
+A worker in this process reports its tasks through Celery's signals. One in another process sends
+task events, which pass through the test broker.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from math import inf
+from typing import Any
+
+from ...common.real_time import monotonic
+from ...history.records import TaskReport
+from ...management.task_reports import reports_in
+from ...model.connection import Connection
+from ..faults.case import Case
+from .failures import Failures
+
+SIGNALS = frozenset({"Ignore", "Reject", "Retry"})
+"""The exceptions with which a task instructs its worker."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """The latest delivery of a task."""
+
+    delivery: Case
+    headers: Mapping[str, Any]
+    changed: float = field(default_factory=monotonic)
+    """The time of the delivery, or of its ack."""
+    is_acked: bool = False
+
+    @property
+    def is_unacked(self) -> bool:
+        """Whether the worker still holds the delivery."""
+        channel, entry = self.delivery.channel, self.delivery.entry
+        return channel is not None and entry is not None and entry.tag in channel._unacked
+
+    @property
+    def is_scheduled(self) -> bool:
+        """Whether the task's ETA is in the future, in real time."""
+        eta = self.headers.get("eta")
+        return bool(eta) and datetime.fromisoformat(str(eta)).astimezone(UTC) > datetime.now(UTC)
+
+
+class CeleryTasks:
+    """The Celery tasks of one test broker, by their IDs."""
+
+    def __init__(self, failures: Failures) -> None:
+        self._failures = failures
+        self.worker_connections: set[Connection] = set()
+        """The connections that may belong to a worker in another process."""
+        self._has_events = False
+        self._attempts: dict[str, Attempt] = {}
+        self._ended: set[str] = set()
+        self._retries: Counter[str] = Counter()
+
+    def clear(self) -> None:
+        """Forget the tasks, so that their later reports do not concern the next test."""
+        self._attempts, self._ended, self._retries = {}, set(), Counter()
+
+    # -- a worker in this process
+
+    def receivers(self) -> dict[str, Callable[..., None]]:
+        """Return the receivers for Celery's signals, by the names of the signals."""
+        return {
+            "task_failure": self._on_failure,
+            "task_success": self._on_success,
+            "task_unknown": self._on_unknown,
+        }
+
+    def _on_failure(self, task_id: str, exception: Exception, einfo: object, **_: Any) -> None:
+        if SIGNALS.isdisjoint(each.__name__ for each in type(exception).__mro__):
+            self._add_failure(task_id, f"{exception!r}\n{einfo}", exception)
+
+    def _on_success(self, sender: Any, **_: Any) -> None:
+        self._failures.on_success(sender.request.id)
+
+    def _on_unknown(self, **given: Any) -> None:
+        error = sys.modules["celery.exceptions"].NotRegistered(given["name"])
+        self._add_failure(given["id"], "NotRegistered", error)
+
+    def _add_failure(self, task_id: str, text: str, error: Exception | str) -> None:
+        # Any other task is eager, belongs to an earlier test, or has come from another broker.
+        if (attempt := self._attempts.get(task_id)) is not None:
+            self._failures.add(task_id, f"the task {attempt.headers['task']} raised {text}", error)
+
+    # -- the broker's events
+
+    def on_event(self, case: Case) -> None:
+        """Record the delivery of a task, or a worker's report. The broker's lock is held."""
+        if case.message is None:
+            return
+        headers = case.message.headers
+        task_id = str(headers.get("id"))
+        if case.kind == "delivery" and "task" in headers and "id" in headers:
+            self._attempts[task_id] = Attempt(case, headers)
+        elif case.kind == "ack" and task_id in self._attempts:
+            attempt = self._attempts[task_id]
+            attempt.changed, attempt.is_acked = monotonic(), True
+        elif case.kind == "publish" and case.routing_key.startswith("task."):
+            self._has_events |= "hostname" in headers and case.routing_key != "task.sent"
+            for report in reports_in(case.message):
+                self._on_report(report)
+
+    def _on_report(self, report: TaskReport) -> None:
+        task_id, attempt = report.task_id, self._attempts.get(report.task_id)
+        if attempt is None or attempt.delivery.connection not in self.worker_connections:
+            return
+        if report.state == "failed" and (failure := report.failure) is not None:
+            name = re.split(r"[(:]", failure.exception)[0].rpartition(".")[2]
+            if name not in SIGNALS:
+                self._add_failure(task_id, f"{failure.exception}\n{failure.traceback or ''}", name)
+        elif report.state == "succeeded":
+            self._failures.on_success(task_id)
+        if report.state == "retried":
+            self._retries[task_id] += 1
+        else:
+            self._ended.add(task_id)
+
+    # -- running tasks
+
+    def running(self, max_age: float = inf) -> list[str]:
+        """Describe the tasks that a connected worker has received, and has not finished."""
+        state = sys.modules.get("celery.worker.state")
+        reserved = {each.id for each in list(getattr(state, "reserved_requests", ()))}
+        return [
+            f"task {each.headers['task']}[{task_id}] is running in a worker"
+            for task_id, each in list(self._attempts.items())
+            if monotonic() - each.changed < max_age
+            if not (each.delivery.dropped or each.delivery.connection.closed)
+            if task_id in reserved or self._is_running_elsewhere(task_id, each)
+        ]
+
+    def lacks_events(self) -> bool:
+        """Return whether a worker process has acked a task, but has never reported on one."""
+        return not self._has_events and any(
+            it.delivery.connection in self.worker_connections and it.is_acked
+            for it in list(self._attempts.values())
+        )
+
+    def _is_running_elsewhere(self, task_id: str, attempt: Attempt) -> bool:
+        if attempt.delivery.connection not in self.worker_connections:
+            return False
+        if attempt.is_unacked:
+            return not attempt.is_scheduled
+        # The report of a retry may arrive after the delivery of the next attempt.
+        is_retried = self._retries[task_id] > (attempt.headers.get("retries") or 0)
+        return not (task_id in self._ended or is_retried)

@@ -1,0 +1,50 @@
+"""Records the exceptions that FastStream discards after it has rejected their messages."""
+
+from __future__ import annotations
+
+import traceback
+from functools import wraps
+from typing import Any
+
+from ..libraries import DISPATCHERS, Role, imported_methods, role_of_module
+from ..patches.installer import Function, install
+from .failures import watched
+
+MAX_FRAMES = 3
+
+
+def watch_dispatchers(holder: object) -> bool:
+    """Patch the imported frameworks until `holder` is released. Return whether there are any."""
+    patches = [(kind, name, _wrap_dispatch) for kind, name in imported_methods(DISPATCHERS)]
+    if patches:
+        install(holder, patches)
+    return bool(patches)
+
+
+def _wrap_dispatch(real: Function) -> Function:
+    @wraps(real)
+    async def dispatch(subscriber: object, message: Any) -> Any:
+        # FastStream's own test broker has no client, and raises the exception in the publisher.
+        if role_of_module(type(message).__module__) is not Role.CLIENT:
+            return await real(subscriber, message)
+        key = id(subscriber), message.body
+        try:
+            result = await real(subscriber, message)
+        except Exception as error:
+            _record(key, error)
+            raise
+        _record(key, None)
+        return result
+
+    return dispatch
+
+
+def _record(key: tuple[int, bytes], error: Exception | None) -> None:
+    # FastStream's own subclasses, such as `RejectMessage`, are instructions to it.
+    is_signal = any(each.__name__ == "IgnoredException" for each in type(error).__mro__)
+    for failures in list(watched):
+        if error is None or is_signal:
+            failures.on_success(key)
+        else:
+            lines = "".join(traceback.format_exception(error, limit=-MAX_FRAMES))
+            failures.add(key, f"a FastStream handler raised {error!r}\n{lines}", error)

@@ -1,0 +1,95 @@
+"""Starts to watch a framework when it connects to a test broker, and reports its failures."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import ExitStack
+
+from ...model.connection import Connection
+from ..consumers.run import ErrorTypes
+from ..faults import Faults
+from ..faults.faulty_socket import socket_of
+from ..patches.installer import release
+from ..settling.settler import Settler
+from ..waiting.activity import Activity
+from ..waiting.deadline import Deadline
+from .celery_results import watch_results
+from .celery_tasks import CeleryTasks
+from .dispatchers import watch_dispatchers
+from .failures import Failures, watched
+
+NO_EVENTS = (
+    "the exceptions of this test's tasks are unknown, because the worker sent no task events: "
+    "start it with --task-events, or set worker_send_task_events = True"
+)
+active: list[HandlerWatch] = []
+"""The watches that have started, and whose broker is open."""
+
+
+class HandlerWatch:
+    """The frameworks' handlers on one test broker. It costs nothing until one connects."""
+
+    def __init__(self, faults: Faults, activity: Activity, settler: Settler) -> None:
+        self._faults, self._activity, self._settler = faults, activity, settler
+        self._failures = Failures(faults)
+        self._tasks = CeleryTasks(self._failures)
+        self._undo, self._has_signals = ExitStack(), False
+        self.is_enabled = True
+        """False if the test is another program, which cannot expect or retrieve an exception."""
+
+    def on_connect(self, connection: Connection) -> None:
+        """Watch the frameworks that have been imported by now. The broker's lock is held."""
+        if not self.is_enabled:
+            return
+        if (signals := sys.modules.get("celery.signals")) and not self._has_signals:
+            self._has_signals = True
+            watch_results(self)
+            for name, receiver in self._tasks.receivers().items():
+                getattr(signals, name).connect(receiver)
+                self._undo.callback(getattr(signals, name).disconnect, receiver)
+        if may_be_worker := _may_be_worker_process(connection):
+            self._tasks.worker_connections.add(connection)
+        if (watch_dispatchers(self) or self._has_signals or may_be_worker) and self not in active:
+            self._start()
+
+    def _start(self) -> None:
+        active.append(self)
+        self._undo.callback(active.remove, self)
+        watched.append(self._failures)
+        self._undo.callback(watched.remove, self._failures)
+        self._faults._watchers.append(self._tasks.on_event)
+        # A worker process reports no end for a task that raises `Ignore`, which must not fail
+        # `settle`.
+        self._activity._tasks.append(lambda: self._tasks.running(Deadline(None).seconds / 2))
+
+    def wait(self) -> None:
+        """Block until the running tasks have ended, but at most for the default timeout."""
+        deadline = Deadline(None)
+        while self._is_busy() and deadline.pause():
+            pass
+
+    def _is_busy(self) -> bool:
+        if not self._tasks.running():
+            self._settler.catch_up()  # the test or the last task may have sent another
+        return bool(self._tasks.running())
+
+    def take(self, expected: ErrorTypes) -> list[str]:
+        """Describe the unexpected failures, and start afresh for the next test."""
+        reports = self._failures.take(expected)
+        if self._tasks.running() and self._tasks.lacks_events():
+            reports += [] if issubclass(Exception, expected) else [NO_EVENTS]
+        self._tasks.clear()
+        return reports
+
+    def close(self) -> None:
+        """Undo the patches."""
+        self.is_enabled = False
+        self._undo.close()
+        release(self)
+
+
+def _may_be_worker_process(connection: Connection) -> bool:
+    socket = socket_of(connection)
+    if socket is None or socket.client is not None:
+        return False
+    return socket.protocol.client_properties.get("product") == "py-amqp"
