@@ -49,10 +49,12 @@ IN_MODULES = {
     "azure.servicebus._pyamqp.error": "AMQPException TokenAuthFailure",
     "azure.servicebus._pyamqp.outcomes": "Accepted Modified Released",
     "celery._state": "_get_active_apps get_current_worker_task",
+    "celery.result": "AsyncResult._get_task_meta AsyncResult.ready",
     "freezegun.api": "real_monotonic",
     "json.encoder": "c_make_encoder",
     "opentelemetry.context": "_SUPPRESS_INSTRUMENTATION_KEY",
     "selectors": "SelectSelector._select",
+    "sqlalchemy": "Connection._is_autocommit_isolation",
     "ssl": "_ssl._test_decode_cert",
     "sys": "_current_frames _getframe",
     "uvicorn.protocols.http.h11_impl": "H11Protocol",
@@ -111,10 +113,12 @@ IN_STANDARD_SOURCE = {
 IN_LIBRARY_SOURCE = {
     "aiormq.channel": libraries.CALLBACK_LOGS["aiormq.channel"],
     "billiard.spawn": "._inheriting =",
+    "django.db.transaction": "._from_testcase =",
     "kombu.connection": "._collect",
     "pika.adapters.thread_safe_connection": libraries.CALLBACK_LOGS[
         "pika.adapters.thread_safe_connection"
     ],
+    "sqlalchemy.orm.session": "self._connections =",
 }
 """Log messages, and names that the library sets temporarily or expects from a transport."""
 TIMEOUT_FRAMES = {

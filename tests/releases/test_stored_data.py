@@ -263,6 +263,10 @@ def test_exploration_baseline(release, python, tmp_path):
     python(release, *run_tests, "--minibroker-update-baseline")
     baseline = json.loads((tmp_path / "shop/minibroker-baseline.json").read_bytes())
     assert {each["subject"] for each in baseline["findings"]} == {"orders", "invoices", "mail"}
+    # These releases explored no outages.
+    (tmp_path / "shop/test_shop.py").write_text(
+        FAULTY_TESTS.replace('"restart"', '"restart", "outage"')
+    )
     if release in {"0.4.0", "0.5.0"}:  # they listed the hang as an ignored nack
         output = python(None, *run_tests, "--minibroker-explore", status=1)
         assert "1 problem found, 2 accepted" in output

@@ -11,7 +11,6 @@ from ..processes.supervised import ApplicationProcess
 from .application import Lost
 from .evidence import EARLY_ACK, Cause, Evidence, name_of
 from .failures import CRASH_CHILDREN
-from .proof import SETTLE_CALL, SETTLE_REQUEST
 from .returning import Missing
 
 REORDERED = (
@@ -24,7 +23,7 @@ DROPPED_IN_OUTAGE = (
     "was not published, and the test saw no error: report the failure to the caller, or keep the "
     "message and send it later. If the application reports it, assert that result first, such as "
     "the HTTP status. If it retries in the background, {}. If a job sends stored messages, run "
-    "that job after {}"
+    "that job in a loop until none is left"
 )
 BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
@@ -357,10 +356,8 @@ def _abandoned_publish(evidence: Evidence) -> Cause | None:
         )
         return Cause("hang", evidence.place, text)
     if evidence.point.failure.is_outage:
-        remedies = f"first call {wait_call(evidence)}", SETTLE_CALL
-        if evidence.is_command:
-            remedies = "wait longer for the outcome", SETTLE_REQUEST
-        text = f"{evidence.name} {DROPPED_IN_OUTAGE.format(*remedies)}"
+        wait = "wait longer" if evidence.is_command else f"first call {wait_call(evidence)}"
+        text = f"{evidence.name} {DROPPED_IN_OUTAGE.format(wait)}"
         return Cause("dropped in an outage", evidence.place, text)
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.testing.consumers.errors import handler_errors
-
 from ...support.installed import require_module
 
-pytest_plugins = ["pytester"]
 faststream = require_module("faststream")
 exceptions = require_module("faststream.exceptions")
 rabbit = require_module("faststream.rabbit")
@@ -46,18 +43,19 @@ def test_application_runs_twice(broker):
 
 
 @pytest.mark.parametrize(("body", "error"), [(b"7", KeyError), (b"seven", ValueError)])
-def test_exception_causes_no_warning_and_is_recorded_unless_it_is_expected(broker, body, error):
+def test_exception_is_raised_when_the_broker_closes_unless_it_is_expected(broker, body, error):
     deliver(broker, service_for(broker, fail), body, expected_errors=error)
-    assert not handler_errors
     for _ in range(2):
         deliver(broker, service_for(broker, fail), body)
-    assert len(handler_errors) == 1
+    with pytest.raises(AssertionError, match="a FastStream handler raised") as raised:
+        broker.close()
+    assert str(raised.value).count("handler raised") == 1
 
 
 def test_exception_that_a_middleware_handles_is_not_recorded(broker):
     middleware = faststream.ExceptionMiddleware(handlers={KeyError: lambda _: None})
     deliver(broker, service_for(broker, fail, [middleware]))
-    assert not handler_errors
+    broker.close()  # raises for a recorded exception
 
 
 @pytest.mark.parametrize("name", ["AckMessage", "RejectMessage", "StopConsume"])
@@ -66,34 +64,4 @@ def test_instruction_to_faststream_is_not_recorded(broker, name):
         raise getattr(exceptions, name)
 
     deliver(broker, service_for(broker, instruct))
-    assert not handler_errors
-
-
-SUITE = """
-import pytest
-from faststream import FastStream
-from faststream.rabbit import RabbitBroker, RabbitQueue
-
-@pytest.mark.parametrize(("amount", "passes"), [(-1, True), (-2, False), (3, False)])
-def test_order(broker, broker_consumer, amount, passes):
-    service = RabbitBroker(broker.url, logger=None)
-
-    @service.subscriber(RabbitQueue("orders", durable=True))
-    async def handle(amount: int):
-        if amount < 0:
-            raise ValueError(f"invalid amount {amount}")
-
-    app = FastStream(service, logger=None)
-    broker_consumer(app.run, stop=app.exit)
-    broker.connect().channel().publish("", "orders", b"%d" % amount)
-    broker.settle()
-    assert passes
-"""
-
-
-def test_exception_is_shown_only_in_the_report_of_its_own_failed_test(pytester):
-    pytester.makepyfile(SUITE)
-    result = pytester.runpytest_subprocess("-W", "error::UserWarning", "-p", "no:asyncio")
-    result.assert_outcomes(passed=1, failed=2)
-    shown = [line for line in result.outlines if line.startswith("ValueError: invalid amount")]
-    assert shown == ["ValueError: invalid amount -2"]
+    broker.close()  # raises for a recorded exception

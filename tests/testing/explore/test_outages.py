@@ -131,14 +131,16 @@ def test_removed_option_names_what_to_write_instead(explore, option, remedy):
 RESILIENT = """
 import threading, time
 from contextlib import suppress
+from minibroker_client import Connection
 from minibroker_client.exceptions import MiniBrokerClientError
-from service import send
 
 spool, failures = [], []
 
 def attempt(target):
-    with suppress(MiniBrokerClientError):
-        return send(target, 7) or True
+    options = {"confirm_publish": True, "max_retries": 0}
+    with suppress(MiniBrokerClientError), Connection(target, transport_options=options) as it:
+        it.SimpleQueue("orders").put(7)
+        return True
 
 def stores(target):
     attempt(target) or spool.append(7)
@@ -179,7 +181,7 @@ CORRECT = """
         broker.assert_queue("orders", ready=1)
 """
 STATUS, WAIT = "assert status == 201", "broker.assert_published(routing_key='orders', within=10)"
-FLUSH, RESET = "broker.settle(), shop.flush(broker)", "shop.failures.clear()"
+FLUSH, RESET = "while shop.spool: shop.flush(broker)", "shop.failures.clear()"
 
 
 @pytest.mark.parametrize(
@@ -187,7 +189,7 @@ FLUSH, RESET = "broker.settle(), shop.flush(broker)", "shop.failures.clear()"
     [
         ("reports", "", "assert that result first", {"line": STATUS}),
         ("retries", "", f"call {WAIT} before the other assertions", {"line": WAIT}),
-        ("stores", "", "run that job after broker.settle()", {"line": FLUSH}),
+        ("stores", "", "run that job in a loop", {"line": FLUSH}),
         ("has_breaker", STATUS, "since outage:orders:1, which has left state", {"reset": RESET}),
     ],
 )
