@@ -113,7 +113,10 @@ def publish_problems(
             f"assert_queue({key!r}, ready=0), or exchange='' for the default exchange"
         )
     elif key not in (known := {*names.queues, *names.binding_keys}):
-        problem = _undeclared("queue or binding", key, known)
+        # Published keys that differ at the edge of a word may both be right: "create", "created".
+        edges = _edges(key)
+        known.update(it for it in {each.routing_key for each in published} if _edges(it) == edges)
+        problem = _undeclared("routing key", key, known)
         if problem.is_mistake:  # a correct test often has a key that nothing is bound to
             yield problem
 
@@ -132,8 +135,16 @@ def _undeclared(kind: str, name: str, known: Collection[str]) -> Problem:
     typos = [each for each in known if _is_typo(name, each)]
     hint = did_you_mean(name, known)
     if typos:
-        hint = f"; did you mean {min(typos)!r}? If both names are right, declare {name!r} first"
+        hint = f"; did you mean {min(typos)!r}? If both names are right, declare or bind {name!r}"
     return Problem(f"no {kind} {name!r} has existed{hint}", is_mistake=bool(typos))
+
+
+def _words(name: str) -> list[str]:
+    return re.split(r"[-_.]", name.lower())
+
+
+def _edges(name: str) -> list[str]:
+    return [word[:1] + word[-1:] for word in _words(name)]
 
 
 def _is_typo(name: str, known: str) -> bool:
@@ -142,7 +153,7 @@ def _is_typo(name: str, known: str) -> bool:
     Letter case and the kind of separator are ignored. Digits and two-letter codes do not count,
     because they distinguish related names, such as `orders.v2` and `orders.uk`.
     """
-    words, others = (re.split(r"[-_.]", each.lower()) for each in (name, known))
+    words, others = _words(name), _words(known)
     if "".join(words) == "".join(others):
         return True
     if len(words) != len(others):

@@ -27,13 +27,25 @@ class BrokerTestCase(unittest.TestCase):
     _broker: TestBroker | None = None
     _consumers: Consumers | None = None
 
+    def run(self, result: unittest.TestResult | None = None) -> unittest.TestResult | None:
+        """Run the test, and fail it if it connects to `localhost:5672` without a redirect.
+
+        Args:
+            result: Collects the outcome, as for `unittest.TestCase.run`.
+
+        Returns:
+            The result.
+        """
+        with guarded(AMQP_PORT) as attempts:
+            self.addCleanup(lambda: fail_for(attempts[:1]))
+            return super().run(result)
+
     @property
     def broker(self) -> TestBroker:
         """The in-memory `TestBroker` of this test."""
         if self._broker is None:
             self._broker = self.enterContext(TestBroker(**self.broker_settings))
             self.addCleanup(setattr, self, "_broker", None)
-            self.addCleanup(fail_for, self.enterContext(guarded(AMQP_PORT)))
         return self._broker
 
     @property

@@ -70,7 +70,7 @@ def test_in_memory_broker_raises_by_itself(handle):
         asyncio.run(publish())
 
 def test_red_for_an_exception(handle): handle(KeyError("amount"))
-def test_red_although_another_message_succeeds(handle): handle(KeyError("amount"), bodies=[7, 8])
+def test_red_although_another_message_succeeds(handle): handle(KeyError("amount"), bodies=[7, 7])
 def test_red_for_an_invalid_body(handle): handle(bodies=["seven"])
 def test_red_by_itself(handle): assert handle(KeyError("shown"))
 """

@@ -19,11 +19,10 @@ REORDERED = (
 )
 NO_RECONNECT, NOT_IDEMPOTENT = "no reconnect", "not idempotent"
 WAITS_LONGER = "If the application is only waiting for its next attempt, raise rerun_timeout"
-DROPPED_IN_OUTAGE = (
-    "was not published, and the test saw no error: report the failure to the caller, or keep the "
-    "message and send it later. If the application reports it, assert that result first, such as "
-    "the HTTP status. If it retries in the background, {}. If a job sends stored messages, run "
-    "that job in a loop until none is left"
+IF_NOT_LOST = (
+    "If the application reports it, assert that result first, such as the HTTP status. If it "
+    "retries in the background, {}. If a job sends stored messages, run that job in a loop until "
+    "none is left"
 )
 BACKGROUND_TASK = (
     ". A test client also raises the error of a background task, which a real client never receives"
@@ -355,14 +354,17 @@ def _abandoned_publish(evidence: Evidence) -> Cause | None:
             f"published again: check that the application retries a failed publish. {WAITS_LONGER}"
         )
         return Cause("hang", evidence.place, text)
+    wait = "wait longer" if evidence.is_command else f"first call {wait_call(evidence)}"
     if evidence.point.failure.is_outage:
-        wait = "wait longer" if evidence.is_command else f"first call {wait_call(evidence)}"
-        text = f"{evidence.name} {DROPPED_IN_OUTAGE.format(wait)}"
+        text = (
+            f"{evidence.name} was not published, and the test saw no error: report the failure to "
+            f"the caller, or keep the message and send it later. {IF_NOT_LOST.format(wait)}"
+        )
         return Cause("dropped in an outage", evidence.place, text)
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
-        "and retry after a nack or a lost connection, or report the failure to the caller. If the "
-        "application does report it, let the test assert that result first, on a line of its own"
+        "and retry after a nack or a lost connection, or report the failure to the caller. "
+        f"{IF_NOT_LOST.format(wait)}"
     )
     return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
 

@@ -24,6 +24,9 @@ from .failures import Failures
 
 SIGNALS = frozenset({"Ignore", "Reject", "Retry"})
 """The exceptions with which a task instructs its worker."""
+LAST_FRAME = re.compile(
+    r'(?s).*\n  File "[^\n]*, in (?P<function>\S+)\n(?: [^\n]*\n)*(?P<kind>[\w.]+)'
+)
 
 
 @dataclass(slots=True)
@@ -76,7 +79,7 @@ class CeleryTasks:
         }
 
     def _on_failure(self, task_id: str, exception: Exception, einfo: object, **_: Any) -> None:
-        if SIGNALS.isdisjoint(each.__name__ for each in type(exception).__mro__):
+        if not _is_signal([each.__name__ for each in type(exception).__mro__], str(einfo)):
             self._add_failure(task_id, f"{exception!r}\n{einfo}", exception)
 
     def _on_success(self, sender: Any, **_: Any) -> None:
@@ -114,9 +117,11 @@ class CeleryTasks:
         if attempt is None or attempt.delivery.connection not in self.worker_connections:
             return
         if report.state == "failed" and (failure := report.failure) is not None:
-            name = re.split(r"[(:]", failure.exception)[0].rpartition(".")[2]
-            if name not in SIGNALS:
-                self._add_failure(task_id, f"{failure.exception}\n{failure.traceback or ''}", name)
+            traceback = failure.traceback or ""
+            frame = LAST_FRAME.match(traceback)  # an exception's repr need not name its class
+            name = (frame["kind"] if frame else failure.exception.partition("(")[0]).split(".")[-1]
+            if not _is_signal([name], traceback):
+                self._add_failure(task_id, f"{failure.exception}\n{traceback}", name)
         elif report.state == "succeeded":
             self._failures.on_success(task_id)
         if report.state == "retried":
@@ -153,3 +158,10 @@ class CeleryTasks:
         # The report of a retry may arrive after the delivery of the next attempt.
         is_retried = self._retries[task_id] > (attempt.headers.get("retries") or 0)
         return not (task_id in self._ended or is_retried)
+
+
+def _is_signal(class_names: list[str], traceback: str) -> bool:
+    """Return whether an exception is an instruction. `retry` raises `Reject` if it has failed."""
+    frame = LAST_FRAME.match(traceback)
+    is_lost_retry = "Reject" in class_names and frame is not None and frame["function"] == "retry"
+    return not (is_lost_retry or SIGNALS.isdisjoint(class_names))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from collections.abc import Hashable
 from functools import wraps
 from typing import Any
 
@@ -27,24 +28,25 @@ def _wrap_dispatch(real: Function) -> Function:
         # FastStream's own test broker has no client, and raises the exception in the publisher.
         if role_of_module(type(message).__module__) is not Role.CLIENT:
             return await real(subscriber, message)
-        key = id(subscriber), message.body
+        key = id(subscriber), message.body, message.message_id
+        is_retry = message.redelivered or "x-death" in message.headers
         try:
             result = await real(subscriber, message)
         except Exception as error:
-            _record(key, error)
+            _record(key, error, is_retry)
             raise
-        _record(key, None)
+        _record(key, None, is_retry)
         return result
 
     return dispatch
 
 
-def _record(key: tuple[int, bytes], error: Exception | None) -> None:
+def _record(key: Hashable, error: Exception | None, is_retry: bool) -> None:
     # FastStream's own subclasses, such as `RejectMessage`, are instructions to it.
     is_signal = any(each.__name__ == "IgnoredException" for each in type(error).__mro__)
     for failures in list(watched):
-        if error is None or is_signal:
-            failures.on_success(key)
-        else:
+        if error is not None and not is_signal:
             lines = "".join(traceback.format_exception(error, limit=-MAX_FRAMES))
             failures.add(key, f"a FastStream handler raised {error!r}\n{lines}", error)
+        elif is_retry:
+            failures.on_success(key)

@@ -28,6 +28,7 @@ LOOPBACK = "127.0.0.1"
 LOOPBACK_V6_MAPPED = f"::ffff:{LOOPBACK}"
 """The loopback address for an IPv6 socket."""
 LOCAL_HOSTS = ("localhost", LOOPBACK, "::1")
+MAX_ATTEMPTS = 10
 WRONG_BROKER = (
     "this test has a test broker, but its application tried to connect to localhost:{}: pass it "
     "broker.url, or request the broker_localhost fixture before the fixtures that connect. For a "
@@ -49,6 +50,10 @@ _threads: WeakKeyDictionary[threading.Thread, int] = WeakKeyDictionary()
 Threads that they start inherit the number. It distinguishes them from the threads of a later test,
 to which the operating system may assign a formerly redirected port.
 """
+
+
+class WrongBroker(RuntimeError):
+    """A blocked connection. Kombu would retry an `OSError`, and aio-pika most other errors."""
 
 
 @contextmanager
@@ -82,8 +87,8 @@ def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterato
 def guarded(port: int) -> Iterator[list[str]]:
     """Block this process's connections to a port of localhost, unless they reach a test broker.
 
-    An attempt raises `AssertionError`, which clients do not retry. The application may hide that
-    error, so its text is also added to the list that this yields.
+    An attempt raises `WrongBroker`. The application may hide that error, so its text is also added
+    to the list that this yields. If it keeps trying, `ConsumerCrashed` ends its loop.
     """
     holder, attempts = object(), list[str]()
     patch_sockets(holder)
@@ -103,7 +108,7 @@ def _check_guards(host: object, port: object) -> None:
             and not is_watched(guarded_port)
         ):
             attempts.append(WRONG_BROKER.format(port))
-            raise AssertionError(attempts[-1])
+            raise (WrongBroker if len(attempts) < MAX_ATTEMPTS else ConsumerCrashed)(attempts[-1])
 
 
 def _has_leftover_threads() -> bool:
@@ -168,7 +173,7 @@ def _connect(sock: socket.socket, address: Any, connect: Callable[[Any], Any]) -
     try:
         _check_guards(destination[0] if port else None, port)
         client = before_connect(port)
-    except ConsumerCrashed, AssertionError:
+    except ConsumerCrashed, WrongBroker:
         sock.close()  # `socket.create_connection` closes its socket only after an `OSError`
         raise
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import islice
 from weakref import WeakKeyDictionary
 
 from ...common.real_time import monotonic
@@ -65,8 +66,9 @@ def _may_be_reading(socket: SocketOwner, connection: Connection) -> bool:
     if isinstance(socket, WatchedSocket):
         if (client := socket.client) is not None:
             return client.is_receiving
-        if socket.origin is not UNKNOWN:  # a supervised process
-            return True
+        if socket.origin is not UNKNOWN:  # a supervised process; only Celery needs them there
+            held = (entry for each in connection.channels for entry in each._unacked.values())
+            return not any("task" in each.message.headers for each in islice(held, 1))
     return not any(each._unacked for each in connection.channels)
 
 

@@ -102,7 +102,10 @@ def test_name_that_differs_by_one_letter_fails(
     check(broker, name)
 
 
-def test_routing_key_is_compared_with_the_bindings_but_not_with_other_messages(broker, channel):
+def test_routing_key_may_differ_from_an_unbound_key_at_the_edge_of_a_word(broker, channel):
+    for typo in "order.refnud", "order_refund":
+        with pytest.raises(AssertionError, match=r"did you mean 'order\.refund'"):
+            broker.assert_not_published("shop", typo)
     broker.assert_not_published("shop", "order.refunds")
     channel.bind_queue("refunds", "shop", "order.refund")
     with pytest.raises(AssertionError, match=r"did you mean 'order\.refund'"):

@@ -26,6 +26,18 @@ def charge(task, failures):
 def reject():
     raise Reject("no stock", requeue=False)
 
+@app.task(bind=True)
+def loses_retry(task):
+    raise task.retry(args=[object()])
+
+class Declined(LookupError):
+    def __repr__(self):
+        return "the card was declined"
+
+@app.task
+def decline():
+    raise Declined
+
 @app.task
 def touch(path):
     if not path:
@@ -36,7 +48,7 @@ def touch(path):
 HEAD = """
 import os, sys, time, minibroker, pytest
 from celery.contrib.testing.worker import start_worker
-from tasks import app, charge, reject, touch
+from tasks import app, Declined, charge, decline, loses_retry, reject, touch
 """
 TWO_TESTS = """
 app.conf.result_backend = "rpc://"
@@ -113,6 +125,9 @@ def test_expected(): charge.delay(2)
 def test_other_error_expected(): charge.delay(2)
 def test_unregistered(): app.send_task("tasks.missing")
 def test_rejects(): reject.delay()
+def test_retry_that_cannot_be_sent(): loses_retry.delay()
+@pytest.mark.broker(expected_errors=Declined)
+def test_error_with_its_own_repr(): decline.delay()
 def test_countdown(): charge.apply_async([2], countdown=600)
 """
 SETTLES = """
@@ -191,7 +206,7 @@ def test_results_arrive_after_an_in_process_broker_is_replaced(run):
 )
 def test_only_a_task_that_fails_for_good_fails_its_test(run, start):
     result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, "-ominibroker_timeout=30")
-    result.assert_outcomes(passed=7, failed=4)
+    result.assert_outcomes(passed=8, failed=5)
     result.stdout.fnmatch_lines(["the task tasks.missing raised NotRegistered*"])
     report = ["the task tasks.charge raised KeyError('no card')", '*raise KeyError("no card")']
     result.stdout.fnmatch_lines(["*_ test_raises _*", *report, "*_ test_fails_by_itself*", *report])
