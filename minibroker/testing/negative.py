@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from os.path import commonprefix
+from itertools import takewhile
 from typing import NamedTuple
 
 from ..common.advice import did_you_mean
@@ -162,7 +162,7 @@ def _is_typo(name: str, known: str) -> bool:
     if more or max(len(word), len(other)) <= MAX_CODE_LENGTH:
         return False
     for _ in "start", "end":  # removes the part that both have there
-        length = len(commonprefix([word, other]))  # noqa: RUF071 -- not paths
+        length = sum(takewhile(bool, map(str.__eq__, word, other, strict=False)))
         word, other = word[length:][::-1], other[length:][::-1]
     is_single = max(len(word), len(other)) == 1 or (len(word) == 2 and word == other[::-1])
     return is_single and (word + other).isalpha()

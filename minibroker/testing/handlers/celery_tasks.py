@@ -74,6 +74,7 @@ class CeleryTasks:
         """Return the receivers for Celery's signals, by the names of the signals."""
         return {
             "task_failure": self._on_failure,
+            "task_received": self._on_received,
             "task_success": self._on_success,
             "task_unknown": self._on_unknown,
         }
@@ -81,6 +82,22 @@ class CeleryTasks:
     def _on_failure(self, task_id: str, exception: Exception, einfo: object, **_: Any) -> None:
         if not _is_signal([each.__name__ for each in type(exception).__mro__], str(einfo)):
             self._add_failure(task_id, f"{exception!r}\n{einfo}", exception)
+
+    def _on_received(self, sender: Any, request: Any, **_: Any) -> None:
+        """Intercept the result from a pool of child processes, whose signals stay in the child."""
+        if type(sender.pool).__module__ != "celery.concurrency.prefork":
+            return
+        real = request.on_success
+
+        def on_result(result: tuple[bool, Any, float], **options: Any) -> Any:
+            has_failed, value, _ = result
+            if has_failed:
+                self._on_failure(request.id, value.exception, value)
+            else:
+                self._failures.on_success(request.id)
+            return real(result, **options)
+
+        request.on_success = on_result
 
     def _on_success(self, sender: Any, **_: Any) -> None:
         self._failures.on_success(sender.request.id)

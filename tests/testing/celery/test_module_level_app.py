@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ...support.platforms import needs_socket_owners
+from ...support.platforms import needs_socket_owners, requires
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
@@ -112,6 +112,7 @@ def worker(broker_server):
             yield
 """
 THREAD = "with start_worker(app, perform_ping_check=False):"
+PREFORK = "with start_worker(app, perform_ping_check=False, pool='prefork', concurrency=1):"
 PROCESS = "if run.process([*command, '--without-mingle'], consumes=['celery'], env={}):"
 OUTCOMES = """
 def test_raises(): charge.delay(2)
@@ -202,7 +203,12 @@ def test_results_arrive_after_an_in_process_broker_is_replaced(run):
 
 @pytest.mark.sample("process")
 @pytest.mark.parametrize(
-    "start", [THREAD, pytest.param(PROCESS, marks=needs_socket_owners)], ids=["thread", "process"]
+    "start",
+    [
+        pytest.param(THREAD, id="thread"),
+        pytest.param(PREFORK, id="prefork", marks=requires("fork")),
+        pytest.param(PROCESS, id="process", marks=needs_socket_owners),
+    ],
 )
 def test_only_a_task_that_fails_for_good_fails_its_test(run, start):
     result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, "-ominibroker_timeout=30")
