@@ -177,9 +177,8 @@ class Evidence:
         is_repeated = self.duplicates or self.trial.publishes.duplicates
         if not is_unconfirmed or is_repeated or self.trial.inputs:
             return False
-        is_late = self.trial.end.seconds > self.reference.end.seconds + REPORT_TIMEOUT
-        if is_late and self.is_unpublished and not self.is_command:
-            return False  # the test has waited in vain, for example for a spool to be emptied
+        if self.is_unpublished and not self.is_command and self._has_waited_in_vain():
+            return False
         silent = self._rerun(Variant.SILENT_LOSS)
         if not silent.trial.has_fired:
             return False
@@ -188,6 +187,12 @@ class Evidence:
         # The lines that differ between two runs with the same fault, such as times, are noise.
         stable = _output_lines(self.trial) & _output_lines(self._rerun(None).trial)
         return not silent.failed or not stable <= _output_lines(silent.trial)
+
+    def _has_waited_in_vain(self) -> bool:
+        """Return whether the test fails only after a long wait, as for a spool to be emptied."""
+        limit = self.reference.end.seconds + REPORT_TIMEOUT
+        # The second run rules out a stall of the machine.
+        return self.trial.end.seconds > limit and self._rerun(None).trial.end.seconds > limit
 
     @property
     def missing_topology(self) -> Lost | None:

@@ -155,7 +155,7 @@ def retries(target):
         while not attempt(target):
             time.sleep(0.01)
 
-    attempt(target) or threading.Timer(0.3, again).start()
+    attempt(target) or threading.Timer(0.6, again).start()
     return 201
 
 def reports(target):
@@ -188,7 +188,7 @@ FLUSH, RESET = "while shop.spool: shop.flush(broker)", "shop.failures.clear()"
     ("function", "before", "advice", "change"),
     [
         ("reports", "", "assert that result first", {"line": STATUS}),
-        ("retries", "", f"call {WAIT} before the other assertions", {"line": WAIT}),
+        ("retries", "", f"call {WAIT}", {"line": WAIT}),
         ("stores", "", "run that job in a loop", {"line": FLUSH}),
         ("has_breaker", STATUS, "since outage:orders:1, which has left state", {"reset": RESET}),
     ],
