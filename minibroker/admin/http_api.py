@@ -17,6 +17,8 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from .interruption import finalize_quietly
+
 VHOST_SCOPED = {
     "exchanges": "exchange",
     "permissions": "permission",
@@ -128,6 +130,9 @@ class HttpApi:
                 return answer.status, answer.getheader("Content-Type", ""), answer.read()
         except self._failures as error:
             raise Unreachable(self._describe_failure(error)) from None
+        except KeyboardInterrupt as interrupt:
+            finalize_quietly(interrupt)
+            raise
 
     def _connect_for(self, method: str, path: str, timeout: float | None) -> HTTPConnection:
         return self._connect(timeout=timeout)

@@ -1,9 +1,11 @@
-"""Defers Ctrl-C while a command is processing a batch of messages."""
+"""Handles Ctrl-C in a command, so that it ends with complete batches and without noise."""
 
 from __future__ import annotations
 
 import signal
+import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -26,3 +28,15 @@ def deferred_interrupt() -> Iterator[threading.Event]:
         yield interrupted
     finally:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def finalize_quietly(interrupt: KeyboardInterrupt) -> None:
+    """Release the objects in an interrupt's traceback, and discard their finalizers' errors.
+
+    If it has interrupted the constructor of an `HTTPResponse`, Python would print such an error.
+    """
+    hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
+    try:
+        traceback.clear_frames(interrupt.__traceback__)
+    finally:
+        sys.unraisablehook = hook

@@ -225,3 +225,13 @@ def test_a_closed_pipe_ends_the_command_without_waiting_for_a_message(cli, chann
     with tail_process(cli.url) as process:
         process.stdout.close()
         assert (process.wait(60), process.stderr.read()) == (1, b"")
+
+
+def test_ctrl_c_while_a_response_is_created_prints_nothing(cli, monkeypatch):
+    def interrupted(self, *_, **__):
+        raise KeyboardInterrupt  # before the attributes that its finalizer reads are set
+
+    printed = []
+    monkeypatch.setattr("http.client.HTTPResponse.__init__", interrupted)
+    monkeypatch.setattr(sys, "unraisablehook", printed.append)
+    assert (cli("tail"), cli.errors, printed) == ([], "", [])
