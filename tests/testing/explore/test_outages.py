@@ -184,6 +184,7 @@ STATUS, WAIT = "assert status == 201", "broker.assert_published(routing_key='ord
 FLUSH, RESET = "while shop.spool: shop.flush(broker)", "shop.failures.clear()"
 
 
+@pytest.mark.sample("spool")
 @pytest.mark.parametrize(
     ("function", "before", "advice", "change"),
     [
@@ -192,6 +193,7 @@ FLUSH, RESET = "while shop.spool: shop.flush(broker)", "shop.failures.clear()"
         ("stores", "", "run that job in a loop", {"line": FLUSH}),
         ("has_breaker", STATUS, "since outage:orders:1, which has left state", {"reset": RESET}),
     ],
+    ids=["status", "retry", "spool", "breaker"],
 )
 def test_correct_publisher_passes_after_the_change_that_the_report_names(
     explore, pytester, function, before, advice, change
