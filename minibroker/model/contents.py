@@ -19,10 +19,10 @@ class PeekedMessage:
 
     number: int
     """The number that identifies the message within its queue. In a stream, this is the offset."""
-    state: Literal["ready", "unacked", "delayed", "held", "running", "retrying", "failed"]
+    state: Literal["unacked", "held"] | JobState
     """The message's state. `delayed` means that it awaits a retry or is a delayed job, `held` that
-    an exchange delays it or that it is a dead letter that its queue cannot forward yet. The last
-    three occur only in lists of jobs.
+    an exchange delays it or that it is a dead letter that its queue cannot forward yet. `running`,
+    `retrying`, `done` and `failed` occur only in lists of jobs.
     """
     exchange: str
     routing_key: str
@@ -52,6 +52,8 @@ class PeekedMessage:
     """The additional routing keys from the CC and BCC headers."""
     due_at: int | None = None
     """The due time of a waiting job, in milliseconds since the epoch on the broker's wall clock."""
+    progress: str | None = None
+    """The JSON text that a running job has last reported."""
 
 
 @dataclass(slots=True)
@@ -65,8 +67,8 @@ class Peek:
     """The number of messages that were examined for this page."""
 
 
-type JobResult = Peek | dict[JobState, int] | int
-"""A page of jobs, the counts by state, or the number of jobs that a request has changed."""
+type JobResult = Peek | dict[JobState, int] | int | list[int]
+"""A page of jobs, the counts by state, the number of changed jobs, the time, or cancelled runs."""
 
 
 @dataclass(slots=True)

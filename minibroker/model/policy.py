@@ -11,6 +11,7 @@ from dataclasses import InitVar, dataclass, field, replace
 from typing import Literal, get_args
 
 from ..common.patterns import Matcher, compile_pattern, compile_stored_pattern
+from ..jobs.names import part_named
 from ..wire.fields import FieldValue
 from .arguments import QueueKind, QueueSettings, parse_age
 from .arguments.queue_settings import is_known_argument, quorum_overflow
@@ -250,7 +251,11 @@ class PolicySet:
             self.match_queue(name, kind),
             self.match_queue(name, kind, operator=True),
         )
-        return effective_settings(settings, policy, operator_policy)
+        merged = effective_settings(settings, policy, operator_policy)
+        if merged.dead_letter_exchange is not None and part_named(name).role == "results":
+            # A pattern for the work queue matches too, but an expired result has not failed.
+            merged = replace(merged, dead_letter_exchange=settings.dead_letter_exchange)
+        return merged
 
     def alternate_exchange(self, name: str, argument: str | None) -> str | None:
         """Return an exchange's alternate exchange: the argument if set, otherwise its policy's."""

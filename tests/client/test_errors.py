@@ -119,7 +119,7 @@ def test_resource_locked_is_recoverable() -> None:
 def test_all_client_errors_share_one_base_class() -> None:
     for name in exceptions.__all__:
         thing = getattr(exceptions, name)
-        if isinstance(thing, type):
+        if isinstance(thing, type) and name != "JobCancelled":  # no handler may swallow it
             assert issubclass(thing, MiniBrokerClientError)
     assert exceptions.ChannelError is ChannelException
     assert issubclass(ChannelException, AMQPError)

@@ -62,7 +62,10 @@ def test_every_documented_command_parses() -> None:
 @pytest.mark.parametrize(
     ("page", "missing_targets"),
     [
-        ("command-line", {"cancel orders 3f2a9c", "close 127.0.0.1:50312"}),
+        (
+            "command-line",
+            {"jobs orders --id 3f2a9c", "cancel orders 3f2a9c", "close 127.0.0.1:50312"},
+        ),
         ("message-history", set()),
     ],
 )

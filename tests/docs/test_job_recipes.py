@@ -1,23 +1,16 @@
-"""The recipes of docs/jobs/recipes.md keep their promises.
-
-`tests/client/backends/postgresql/test_jobs.py` runs the periodic job on PostgreSQL.
-"""
+"""The recipes of docs/jobs/recipes.md keep their promises."""
 
 import re
 import shlex
 import subprocess
 import sys
 import time
-from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from itertools import pairwise
-from queue import SimpleQueue
-from threading import Event, Semaphore, Thread
+from threading import Event
 from types import SimpleNamespace
-from uuid import uuid4
 
 import pytest
 
@@ -82,92 +75,8 @@ def add_echo(worker):
     worker.handler("echo")(lambda body: body)
 
 
-@on_minibroker
-def test_a_restart_neither_adds_a_periodic_run_nor_postpones_one(recipe):
-    with recipe.load("def schedule_cleanup").client as client:
-        recipe.schedule_cleanup()
-        (first,) = client.delayed_jobs("cleanup")
-        recipe.schedule_cleanup()
-        assert [job.message_id for job in client.jobs("cleanup")] == [first.message_id]
-
-
-@on_minibroker
-def test_a_run_that_starts_again_adds_no_run_if_the_next_one_is_overdue(recipe):
-    with recipe.load("def schedule_cleanup").client as client:
-        client.send("cleanup", {})
-        recipe.cleanup({})
-        assert [job.state for job in client.jobs("cleanup")] == ["ready"]
-    assert recipe.done == ["cleaning up"]
-
-
-def test_the_periodic_job_runs_every_five_minutes_and_once_after_downtime(broker, broker_clock):
-    recipe = Recipe(broker.url).load("def schedule_cleanup")
-    with recipe.client:
-        with recipe.worker:
-            recipe.schedule_cleanup()
-            broker_clock.advance("4m59s")
-            assert not recipe.done
-            broker_clock.advance("11m")
-            assert len(recipe.done) == 3
-        broker_clock.advance("1h")
-        with recipe.worker:
-            recipe.schedule_cleanup()
-            broker.settle()
-        assert len(recipe.done) == 4
-        assert [job.state for job in recipe.client.jobs("cleanup")] == ["delayed"]
-
-
-@on_minibroker
-@pytest.mark.parametrize("slots", [1, 4])
-def test_slow_periodic_runs_overlap_only_without_the_handlers_limit(recipe, slots):
-    unlimited = {"concurrency=1, ": ""} if slots > 1 else {}
-    recipe.load("def schedule_cleanup", {"minutes=5": "milliseconds=16"} | unlimited)
-    finish = Event()
-    recipe.work = partial(finish.wait, TIMEOUT)
-    add_echo(recipe.worker)
-    with recipe.client as client, recipe.worker, ExitStack() as stack:
-        stack.callback(finish.set)
-        recipe.schedule_cleanup()
-        wait_until(lambda: len(recipe.done) == slots)
-        wait_until(lambda: not client.job_counts("cleanup")["delayed"])
-        if slots == 1:
-            assert client.call("echo", 7) == 7
-        assert len(recipe.done) == slots
-
-
-@on_any_url
-def test_the_scheduler_sends_a_job_that_is_due_even_if_it_is_late(recipe):
-    scheduler = recipe.load("BlockingScheduler").scheduler
-    (entry,) = scheduler.get_jobs()
-    saturday = datetime(2027, 1, 2, tzinfo=UTC)
-    assert entry.trigger.get_next_fire_time(None, saturday) == datetime(2027, 1, 4, 5, tzinfo=UTC)
-    entry.modify(next_run_time=datetime.fromisoformat("2026-01-01T06:00+01:00"))
-    received, worker = SimpleQueue(), Worker(recipe.TEST_URL)
-    worker.handler("reports")(received.put)
-    thread = Thread(target=scheduler.start)
-    with recipe.client, worker:
-        thread.start()
-        try:
-            assert received.get(timeout=TIMEOUT) == {"kind": "daily"}
-            assert wait_until(lambda: entry.next_run_time > datetime.now(UTC))
-        finally:
-            scheduler.shutdown()
-            thread.join()
-    assert received.empty()
-
-
-def test_a_new_scheduler_skips_the_runs_that_it_has_missed():
-    in_background = {"blocking": "background", "Blocking": "Background"}
-    scheduler = Recipe("memory://").load("BlockingScheduler", in_background).scheduler
-    start = datetime.now(UTC)
-    scheduler.start(paused=True)
-    (entry,) = scheduler.get_jobs()
-    scheduler.shutdown()
-    assert entry.next_run_time >= start
-
-
-def run_command(containing, url):
-    arguments = shlex.split(example(PAGE, containing).partition("--url")[0])[1:]
+def run_command(containing, url, page=PAGE):
+    arguments = shlex.split(example(page, containing).partition("--url")[0])[1:]
     assert main([*arguments, "--url", url]) == 0
 
 
@@ -177,81 +86,8 @@ def test_the_command_for_cron_sends_a_job_to_a_worker():
         worker = Worker(server.url)
         worker.handler("reports")(received.append)
         with worker:
-            run_command("minibroker publish", server.management_url)
+            run_command("minibroker publish", server.management_url, "docs/jobs/schedules.md")
             assert wait_until(lambda: received) == [{"kind": "daily"}]
-
-
-@on_any_url
-def test_a_jobs_row_shows_its_progress_and_then_its_result_after_a_retry(recipe):
-    recipe.load("def export", NO_BACKOFF)
-    steps = Semaphore(0)
-    recipe.work = lambda: steps.acquire(timeout=TIMEOUT) if len(recipe.done) > 1 else fail()
-    rows = partial(recipe.sql, "SELECT * FROM exports")
-    with recipe.client as client:
-        job_id = client.send("exports", {"months": ["May", "June"]})
-        assert rows() == []
-        with recipe.worker:
-            for percent in (0, 50):
-                wait_until(lambda: rows() == [(job_id, percent, None)])  # noqa: B023 -- called now
-                steps.release()
-            wait_until(lambda: rows() == [(job_id, 100, f"exports/{job_id}.csv")])
-    assert recipe.done == ["May", "May", "June"]
-
-
-def load_unique_jobs(recipe):
-    """Load the recipe with four slots. Its `handled` lists the jobs whose handler has returned."""
-    recipe.handled = []
-    fast = {"as db, db:": 'as db, db:\n        db.execute("PRAGMA synchronous = OFF")'}
-    recipe.load("def export", fast | {"Worker(TEST_URL": "Worker(TEST_URL, concurrency=4"})
-    recipe.load("def invoice", {'@worker.handler("invoices", retries=3)': ""})
-
-    @recipe.worker.handler("invoices", retries=3, backoff=0)
-    def handle(job):
-        recipe.invoice(job)
-        recipe.handled.append(job)
-
-    return lambda order: recipe.client.send("invoices", {"order": order, "token": uuid4().hex})
-
-
-@on_any_url
-def test_concurrent_senders_and_handlers_run_one_job_for_each_key(recipe):
-    send, orders = load_unique_jobs(recipe), sorted([*range(10)] * 4)
-    with recipe.client, recipe.worker, ThreadPoolExecutor(4) as senders:
-        list(senders.map(send, orders))
-        wait_until(lambda: len(recipe.handled) == len(orders))
-        assert sorted(recipe.done) == [*range(10)]
-        recipe.sql("DELETE FROM claims WHERE job_key = 'invoice-7'")
-        send(7)
-        send(8)
-        wait_until(lambda: len(recipe.handled) == len(orders) + 2)
-    assert Counter(recipe.done) == Counter([*range(10), 7])
-
-
-@on_minibroker
-def test_the_owner_of_a_key_is_retried(recipe):
-    send = load_unique_jobs(recipe)
-    fail_once(recipe)
-    with recipe.client, recipe.worker:
-        send(7)
-        send(7)
-        wait_until(lambda: len(recipe.handled) == 2)
-    assert recipe.done == [7, 7]
-
-
-@on_minibroker
-def test_the_owner_of_a_key_runs_again_if_its_worker_ends_after_the_claim(recipe):
-    send, finish = load_unique_jobs(recipe), Event()
-    recipe.work = lambda: len(recipe.done) > 1 or finish.wait(TIMEOUT)
-    with recipe.client, ExitStack() as stack:
-        stack.callback(finish.set)
-        with recipe.worker:
-            send(7)
-            wait_until(lambda: recipe.done)
-            recipe.worker.stop(timeout=0)
-        with recipe.worker:
-            send(7)
-            wait_until(lambda: len(recipe.handled) == 2)
-        assert recipe.done == [7, 7]
 
 
 @on_minibroker

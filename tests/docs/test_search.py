@@ -31,8 +31,8 @@ QUESTIONS = {
     "reconnect after the connection is lost": "client/reconnecting",
     "share a queue between processes": "embedding/shared-directories",
     "maximum message size": "reference/limits backends/overview",
-    "run a job every five minutes": "jobs/recipes how-do-i",
-    "get the result of a job": "jobs/recipes how-do-i client/rpc",
+    "run a job every five minutes": "jobs/schedules how-do-i",
+    "get the result of a job": "jobs/results how-do-i client/rpc",
     "send jobs from Flask": "jobs/production how-do-i",
     "connect to Redis Sentinel": "backends/redis backends/clusters",
 }

@@ -626,7 +626,9 @@ class Channel:
         if returned is not None:
             raise returned_error(returned)
         if not acked:
-            raise nack_error(exchange, routing_key, number, publishes.reason_for(number))
+            error = nack_error(exchange, routing_key, number, publishes.reason_for(number))
+            error._is_permanent = publishes.take_permanent_reason(number) is not None
+            raise error
 
     async def _wait_to_repeat(
         self, blocked: PublisherBlocked, seconds: float | None, deadline: float | None

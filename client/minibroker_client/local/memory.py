@@ -22,6 +22,7 @@ from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
 )
+from minibroker.jobs.names import delay_prefix, result_queue
 
 from ..transport.base import (
     MINIBROKER_CAPABILITIES,
@@ -132,8 +133,9 @@ def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
     return brokers.acquire(address.hostname or "", partial(new_broker, address))
 
 
-def keep_until_consumed(name: str, vhost: str, queue: str, delay_prefix: str) -> None:
-    """Keep the broker of `memory://name` open while a queue or its delay queues have messages."""
+def keep_until_consumed(name: str, vhost: str, queue: str) -> None:
+    """Keep the broker of `memory://name` open while a queue has jobs or results."""
+    names = queue, result_queue(queue)
 
     def has_messages(broker: Broker) -> bool:
         if (host := broker.vhosts.get(vhost)) is None:
@@ -142,7 +144,7 @@ def keep_until_consumed(name: str, vhost: str, queue: str, delay_prefix: str) ->
             return any(
                 each.message_count or each.held_count
                 for each in host.queues.values()
-                if each.name == queue or each.name.startswith(delay_prefix)
+                if each.name in names or each.name.startswith(delay_prefix(queue))
             )
 
     brokers.keep_while(name, (vhost, queue), has_messages)

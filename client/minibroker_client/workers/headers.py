@@ -17,12 +17,13 @@ from minibroker.jobs.headers import (
     ORIGINAL_QUEUE,
     RETRY_COUNT,
 )
+from minibroker.wire.properties import CONDITION
 
 from ..settings.message_groups import DEDUPLICATION_HEADER
 
 SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues
-    DEDUPLICATION_HEADER,  # SQS would drop the copy
+    DEDUPLICATION_HEADER, CONDITION,  # SQS or MiniBroker would drop the copy
     DELIVERY_COUNT, EARLIER_DELIVERIES, "x-acquired-count",
 })  # fmt: skip
 DROPPED_HEADERS = SINGLE_USE_HEADERS | frozenset({

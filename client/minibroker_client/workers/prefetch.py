@@ -23,6 +23,8 @@ class SharedPrefetch:
         """The sum of the consumers' own limits. Only a lower shared limit has an effect."""
         self.is_exact = False
         """Whether the broker delivers only jobs that can start."""
+        self.has_batches = False
+        """Whether a slot can take several jobs. Only the consumers' own limits then apply."""
         self._scheduler = scheduler
         self._dialect: Dialect | None = None
         self._sent: int | None = None
@@ -40,8 +42,9 @@ class SharedPrefetch:
         """Set the limit on a connection, before one of its consumers starts."""
         async with self._lock:
             if dialect is not self._dialect:
-                self._dialect, self._sent = dialect if dialect.shares_prefetch else None, None
-                self.is_exact = dialect.shares_prefetch and not self._scheduler.limits.prefetch
+                is_shared = dialect.shares_prefetch and not self.has_batches
+                self._dialect, self._sent = dialect if is_shared else None, None
+                self.is_exact = is_shared and not self._scheduler.limits.prefetch
         await self.update()
 
     async def maintain(self) -> None:

@@ -8,6 +8,7 @@ from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from .batches import Batch
 from .common import POLL_INTERVAL
 from .handlers import Handler
 from .job import Job
@@ -39,12 +40,16 @@ class Scheduler:
     """Assigns slots to the queues in turn, within the worker's and each handler's limit."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, limits: Limits, start: Callable[[Job], object]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        limits: Limits,
+        start: Callable[[Job], object],
+        start_batch: Callable[[Batch], object],
     ) -> None:
         self.loop, self.limits = loop, limits
         self.capacity = limits.concurrency
         """The number of usable slots."""
-        self.running: set[Job | Fetch] = set()
+        self.running: set[Job | Fetch | Batch] = set()
         """The holders of the slots."""
         self.used: defaultdict[Handler, int] = defaultdict(int)
         """The number of slots that each handler has."""
@@ -56,7 +61,9 @@ class Scheduler:
         """Set when the result of `wanted_deliveries` may have changed."""
         self._is_adjusted = False
         """Whether the latest such result was not simply the number of slots."""
-        self._start = start
+        self.filling: dict[Handler, asyncio.Task[None]] = {}
+        """The timers of the incomplete batches."""
+        self._start, self._start_batch = start, start_batch
         self._waiting: OrderedDict[Handler, deque[Job | Fetch]] = OrderedDict()
         """The claims of each queue that has any. The first queue is next."""
         self._suspects: deque[Job] = deque()
@@ -70,7 +77,7 @@ class Scheduler:
             self._suspects.append(claim)
             self.release(claim)
             self.changed.set()
-        elif not self._waiting and self._has_slot_for(claim.handler):
+        elif not (self._waiting or claim.handler.batch) and self._has_slot_for(claim.handler):
             self._grant(claim)
             return
         elif first:
@@ -88,7 +95,7 @@ class Scheduler:
             and not self.holds_back(handler)
         )
 
-    def release(self, claim: Job | Fetch) -> None:
+    def release(self, claim: Job | Fetch | Batch) -> None:
         """Free the slot of a claim, if it has one."""
         if claim in self.running:
             self.running.remove(claim)
@@ -152,8 +159,8 @@ class Scheduler:
 
     def is_alone(self, job: Job) -> bool:
         """Return whether no other job is running. Jobs that have lost their lease may never end."""
-        others = (each for each in self.running if each is not job and isinstance(each, Job))
-        return all(each.message.channel.closed for each in others)
+        others = (each for each in self.running if each is not job and type(each) is not Fetch)
+        return all(isinstance(each, Job) and each.message.channel.closed for each in others)
 
     def end_isolation(self) -> None:
         """Let other jobs start again, if a suspect is running."""
@@ -172,16 +179,51 @@ class Scheduler:
         waiting = self._waiting
         while waiting and len(self.running) < self.capacity:
             for handler in waiting:
-                if self._has_slot_for(handler):
+                if self._has_slot_for(handler) and (not handler.batch or self._is_due(handler)):
                     break
             else:
                 self.changed.set()
                 return
             claims = waiting.pop(handler)
-            while claims and not self._grant(claims.popleft()):
-                pass  # a claim from a lost connection must not use up the turn
+            if handler.batch and isinstance(claims[0], Job):
+                self._grant_batch(handler, claims)
+            else:
+                while claims and not self._grant(claims.popleft()):
+                    pass  # a claim from a lost connection must not use up the turn
             if claims:
                 waiting[handler] = claims
+
+    def _is_due(self, handler: Handler) -> bool:
+        """Return whether a batch is complete, or has waited for long enough."""
+        first = (claims := self._waiting[handler])[0]
+        if isinstance(first, Fetch) or len(claims) >= handler.batch:
+            return True
+        left = first.received + handler.batch_wait - self.loop.time()
+        if left > 0 and handler not in self.filling:
+            self.filling[handler] = self.loop.create_task(self._fill_batch(handler, left))
+        return left <= 0
+
+    async def _fill_batch(self, handler: Handler, seconds: float) -> None:
+        await asyncio.sleep(seconds)  # the test kit waits for this: see `JOB_PAUSES`
+        del self.filling[handler]
+        self.dispatch()
+
+    def _grant_batch(self, handler: Handler, claims: deque[Job | Fetch]) -> None:
+        """Give one slot to the first jobs of a queue."""
+        if (timer := self.filling.pop(handler, None)) is not None:
+            timer.cancel()
+        jobs: list[Job] = []
+        while claims and len(jobs) < handler.batch and isinstance(job := claims[0], Job):
+            claims.popleft()
+            if not job.message.channel.closed:
+                jobs.append(job)
+        if jobs:
+            self.running.add(batch := Batch(handler, len(jobs)))
+            self.used[handler] += 1
+            for job in jobs:
+                job.batch = batch
+                self._start(job)
+            self._start_batch(batch)
 
     def _isolate_suspect(self) -> bool:
         """Start the first suspect once it is alone, and return whether other jobs must wait."""

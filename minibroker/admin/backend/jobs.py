@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import cast
 
 from ...jobs.requests import STATES, WAITING, JobRequest, Operation, parse_states
 from ...management.from_json import JsonObject
 from ...management.message_rows import RowFormat
 from ...management.routes.jobs import job_page_row
 from ...management.to_json import Row
-from ...model.contents import JobResult, Peek
+from ...model.contents import JobResult
 from .session import Session
 
 
@@ -20,8 +19,9 @@ def _list(session: Session, name: str, body: Row, state: str | None = None) -> R
         parse_states(state or body["state"], STATES),
         RowFormat.from_fields(JsonObject(body)),
     )
-    request = JobRequest("list", name, states=states, count=body["count"], after=body["after"])
-    page = job_page_row(name, cast("Peek", _perform(session, request)), shown, session.vhost)
+    message_id = body.get("message_id", "")
+    request = JobRequest("list", name, message_id, states, body["count"], body["after"])
+    page = job_page_row(partial(_perform, session), request, shown, session.vhost)
     return page | {"counts": _perform(session, JobRequest("count", name))}
 
 

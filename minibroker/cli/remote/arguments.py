@@ -357,6 +357,7 @@ def _jobs(parser: ArgumentParser) -> None:
         metavar="STATE",
         help=f"only jobs in this state (can be repeated): {', '.join(STATES)}",
     )
+    parser.add_argument("--id", metavar="ID", help="only the job with this message ID")
 
 
 def _job(parser: ArgumentParser) -> None:

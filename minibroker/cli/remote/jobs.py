@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from argparse import Namespace
 from datetime import timedelta
 from typing import Any
@@ -14,8 +15,12 @@ from .text import print_json, table, terminal_width, truncate
 PAGE_SIZE = 1000
 MAX_TEXT_WIDTH = 60
 NOT_FAILED = "queue {queue!r} has no failed job {job!r}"
+NOT_CANCELLABLE = (
+    "job {job!r} is not waiting for queue {queue!r}, is running in a handler without keep=, or is "
+    "the next run of a schedule"
+)
 CHANGES = {
-    "cancel": ("cancelled", "job {job!r} is not waiting for queue {queue!r}, or a consumer has it"),
+    "cancel": ("cancelled", NOT_CANCELLABLE),
     "retry": ("retried", NOT_FAILED),
     "discard": ("discarded", NOT_FAILED),
 }
@@ -23,22 +28,40 @@ CHANGES = {
 
 
 def run_jobs(api: Api, options: Namespace) -> None:
-    """Print the counts of a queue's jobs by state, and the jobs."""
-    found = _list(api, options, "jobs", {"state": options.state})
+    """Print the counts of a queue's jobs by state, its next scheduled run, and the jobs."""
+    selected = {"message_id": options.id} if options.id else {}
+    found = _list(api, options, "jobs", {"state": options.state, **selected})
+    if selected and not found["messages"]:
+        raise RequestRejected(f"queue {options.name!r} has no job {options.id!r}")
     if options.json:
         print_json(found)
         return
     print(", ".join(f"{count} {state}" for state, count in found["counts"].items()))
+    if (schedule := found["schedule"]) is not None:
+        text = "schedule {rule} ({timezone}), next run at {next_run}"
+        print(printable(text.format_map(schedule)))
     titles = ["state", "message ID", "attempts", "due", "last error", "body"]
     rows = [
         [
-            job["state"], _id_of(job), job["attempts"], _due_time(job),
-            truncate(job["error"] or "", MAX_TEXT_WIDTH),
-            truncate(job["preview"] or "", MAX_TEXT_WIDTH),
+            job["state"], _id_of(job), job["attempts"], _due_time(job), _cell(job["error"]),
+            _cell(None if job["state"] == "done" else job["preview"]), _progress_or_result(job),
         ]
         for job in found["messages"]
     ]  # fmt: skip
+    if any(row[-1] for row in rows):
+        titles.append("progress or result")
+    rows = [row[: len(titles)] for row in rows]
     _print_table(titles, rows, found["next"], None)  # fitting the terminal would cut the IDs
+
+
+def _progress_or_result(job: Any) -> str:
+    if job["state"] == "done":
+        return _cell(job["preview"])
+    return "" if job["progress"] is None else _cell(json.dumps(job["progress"], ensure_ascii=False))
+
+
+def _cell(text: str | None) -> str:
+    return truncate(text or "", MAX_TEXT_WIDTH)
 
 
 def run_delayed(api: Api, options: Namespace) -> None:
@@ -81,13 +104,14 @@ def _list(api: Api, options: Namespace, verb: str, fields: dict[str, Any]) -> di
     """Fetch pages until there are `--count` jobs, and return them as one page."""
     body = fields | {"decode": "summary"} | ({} if options.json else {"truncate": 0})
     jobs: list[Any] = []
-    after = None
+    after = schedule = None
     while True:
         count = min(options.count - len(jobs), PAGE_SIZE)
         page = _request(api, options, verb, body | {"count": count, "after": after})
         jobs += page["messages"]
+        schedule = page.get("schedule", schedule)
         if (after := page["next"]) is None or len(jobs) == options.count:
-            return {"counts": page.get("counts"), "messages": jobs, "next": after}
+            return {"counts": page["counts"], "schedule": schedule, "messages": jobs, "next": after}
 
 
 def _print_table(

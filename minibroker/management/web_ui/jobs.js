@@ -6,8 +6,8 @@ import { count, duration, h } from "./dom.js";
 import { dateText, summary } from "./message_parts.js";
 
 const PAGE_SIZE = 10;
-const TITLES = { delayed: "Delayed", ready: "Ready", running: "Running", retrying: "Retrying", failed: "Failed" };
-const BY_INTEREST = ["failed", "retrying", "delayed", "running", "ready"]; // the first state with jobs is shown
+const TITLES = { delayed: "Delayed", ready: "Ready", running: "Running", retrying: "Retrying", done: "Done", failed: "Failed" };
+const BY_INTEREST = ["failed", "retrying", "delayed", "running", "ready", "done"]; // the first state with jobs is shown
 const CHANGES = {
   cancel: { done: "cancelled", obstacle: "it is no longer waiting, or a consumer has it" },
   retry: { done: "retried", obstacle: "it is no longer among the failed jobs" },
@@ -76,7 +76,7 @@ export class Jobs {
   }
 
   actions({ id, state }) {
-    if (!id || state === "running") return null;
+    if (!id || state === "running" || state === "done") return null;
     const confirmed = (verb, title) => button(`${title} job …`, () => confirm(`${title} job ${id}?`, "Remove the job", () => this.change(verb, id)), "small");
     if (state !== "failed") return confirmed("cancel", "Cancel");
     const retry = () => this.change("retry", id).catch((error) => this.page.notify(error.message, "bad"));
@@ -95,7 +95,7 @@ export class Jobs {
       columns: [
         (state === "delayed" || state === "retrying") && { title: "Due", cell: due, class: "nowrap" },
         { title: "Message ID", cell: (row) => row.id && h("code", null, nameText(row.id)) },
-        { title: "Body", cell: (row) => [h("div", { class: "summary" }, summary(row)), error(row)], class: "grow" },
+        { title: state === "done" ? "Result" : "Body", cell: (row) => [h("div", { class: "summary" }, summary(row)), error(row)], class: "grow" },
         rows.some((row) => row.attempts) && { title: "Attempts", cell: (row) => count(row.attempts), number: true },
         { title: "", cell: (row) => this.actions(row), class: "actions" },
       ].filter(Boolean),

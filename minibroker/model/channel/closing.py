@@ -57,6 +57,8 @@ def _begin_close(self: Channel) -> list[BaseQueue]:
         consumer.queue.detach_consumer(consumer)
         queues.append(consumer.queue)
     self._drop_reply_queue()
+    if runners := self.vhost.runners:
+        self.vhost.runners = {name: it for name, it in runners.items() if it.channel is not self}
     if self.flow_control.blocked:
         self.flow_control.interrupt()  # a thread may be blocked publishing on this channel
     return queues

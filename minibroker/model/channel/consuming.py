@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import InternalError, NotAllowed, PreconditionFailed
+from ...jobs.names import RUNNER_PREFIX
 from ...wire.amqp import encode_table
 from ...wire.fields import Table, copy_table
 from ...wire.properties import PSEUDO_QUEUE
@@ -130,6 +131,11 @@ def _subscribe(self: Channel, consumer: Consumer) -> None:
     except InternalError:
         del self.consumers[consumer.tag]  # the stream could not be read from disk
         raise
+    if consumer.tag.startswith(RUNNER_PREFIX):
+        from ..job_runs import Runner  # noqa: PLC0415 -- few programs need it
+
+        name = consumer.tag.partition(".")[0]
+        self.vhost.runners.setdefault(name, Runner(self, consumer.queue.name))
 
 
 def _readable_queue(self: Channel, name: str) -> BaseQueue:

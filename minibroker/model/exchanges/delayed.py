@@ -20,6 +20,7 @@ from .schedule import HeldMessage, Schedule
 if TYPE_CHECKING:
     from ..queues import BaseQueue
     from ..vhost import VHost
+    from .held_ids import HeldIds
 
 
 class DelayedExchange(Exchange):
@@ -34,6 +35,7 @@ class DelayedExchange(Exchange):
         "_properties_cache",
         "_read_failed",
         "arrivals",
+        "followed_ids",
         "inner",
         "schedule",
         "timer",
@@ -51,6 +53,8 @@ class DelayedExchange(Exchange):
         self.timer = vhost.timers.new(self._run_due)
         """The timer that releases the earliest held message."""
         self.schedule = Schedule(vhost.broker.message_counter)
+        self.followed_ids: HeldIds | None = None
+        """None unless conditional publishes depend on the IDs of the held messages."""
         self._read_failed = False
         self.arrivals = 0
         """The arrival number of the most recently held message."""
@@ -75,11 +79,15 @@ class DelayedExchange(Exchange):
         if self.store is not None:
             message = self.store.on_held(message, self.arrivals, due)
         self.schedule.add(HeldMessage(due, self.arrivals, message))
+        if self.followed_ids is not None:
+            self.followed_ids.on_hold(message, self.arrivals)
         self.schedule_timer()
         return True
 
     def _remove_held(self, message: Message, arrival: int) -> None:
         self.schedule.remove(arrival)
+        if self.followed_ids is not None:
+            self.followed_ids.on_remove(message, arrival)
         if self.store is not None:
             self.store.on_released(message, arrival)
 
@@ -103,7 +111,9 @@ class DelayedExchange(Exchange):
 
     def held_with_id(self, message_id: str) -> Iterator[list[HeldMessage]]:
         """Yield the held messages with an ID, in steps between which the lock may be released."""
-        for arrivals in self.schedule.search(message_id):
+        ids = self.followed_ids
+        known = [ids.arrivals(message_id)] if ids is not None and ids.is_complete else None
+        for arrivals in known or self.schedule.search(message_id):
             held = filter(None, map(self.schedule.held, arrivals))
             yield [each for each in held if each.message.properties.message_id == message_id]
 
@@ -114,10 +124,11 @@ class DelayedExchange(Exchange):
         """
         for found in self.held_with_id(message_id):
             for _, arrival, message in found:
-                self._cancel(message, arrival)
+                self.cancel(message, arrival)
             yield len(found)
 
-    def _cancel(self, message: Message, arrival: int) -> None:
+    def cancel(self, message: Message, arrival: int) -> None:
+        """Remove a held message."""
         self._remove_held(message, arrival)
         if self.vhost.observer is not None:
             self.vhost.observer.on_delay_drop(self.name, message, cancelled=True)
@@ -135,6 +146,8 @@ class DelayedExchange(Exchange):
 
     def _discard_all(self, cancelled: bool) -> None:
         held, pages = self.schedule.clear()
+        if self.followed_ids is not None:
+            self.followed_ids = type(self.followed_ids)(self.schedule)
         for _, arrival, message in held:
             if self.store is not None:
                 self.store.on_released(message, arrival)
@@ -239,6 +252,7 @@ class JobTimer(DelayedExchange):
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost, inner: Exchange) -> None:
         super().__init__(declaration, vhost, inner)
         self.part = part_named(declaration.name)
+        vhost.follow_ids_if_required(self)
 
     def would_hold(self, message: Message) -> bool:
         """Return whether the message has a valid delay."""

@@ -400,6 +400,8 @@ class Queue(BaseQueue):
             self.saturated_at_seq = BACKLOG_SEEN
         held = self.ready.clear()
         self.ready_bytes = 0
+        if self.followed_ids is not None:  # the listener is not notified of paged entries
+            self.followed_ids.restart()
         if self.listener is not None:
             for entry in held:
                 self.listener.on_remove(entry)

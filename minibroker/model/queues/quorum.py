@@ -293,8 +293,7 @@ class QuorumQueue(Queue):
             updated.released = updated.deliveries - entry.failed - (seen and cause != "nack")
             delay = self._retry_delay(updated, cause) if seen else 0
             due = self.vhost.now() + delay if delay else None
-            if self.observer is not None:
-                self.observer.on_replace(entry, updated)
+            self._on_renumbered(entry, updated)
             if self.store is not None:
                 self.store.on_requeued(entry, updated, due, to_the_tail)
             if limit is not None and updated.deliveries > limit:
@@ -306,6 +305,13 @@ class QuorumQueue(Queue):
         self._reinsert(requeued, self.ready.append if to_the_tail else self.ready.requeue)
         for entry in over_limit:
             self.drop(entry, "delivery_limit")
+
+    def _on_renumbered(self, old: Entry, new: Entry) -> None:
+        if self.observer is not None:
+            self.observer.on_replace(old, new)
+        if self.followed_ids is not None:
+            self.followed_ids.on_remove(old)
+            self.followed_ids.on_enqueue(new)
 
     def annotate(self, entry: Entry, message: Message) -> Entry:
         """Replace an unacked entry with one that carries an annotated message, and return it.
@@ -319,8 +325,7 @@ class QuorumQueue(Queue):
         new = self.restore_entry(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
         new.consumer, new.tag = entry.consumer, entry.tag
         new.released = entry.deliveries - entry.failed
-        if self.observer is not None:
-            self.observer.on_replace(entry, new)
+        self._on_renumbered(entry, new)
         if store is not None:
             store.on_enqueue(new)
             store.on_deliver(new)
@@ -416,8 +421,8 @@ class QuorumQueue(Queue):
         self.renumbered += 1
         new = self.restore_entry(old.published, self.seq, None, old.deliveries, old.acquired)
         letter.entry = new
+        self._on_renumbered(old, new)
         if self.observer is not None:
-            self.observer.on_replace(old, new)
             self.observer.on_hold(new, letter.reason, cause)
         if self.store is not None:
             self.store.on_requeued(old, new, DUE_BY_REASON[letter.reason], False)

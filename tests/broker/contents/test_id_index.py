@@ -6,7 +6,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker.jobs.requests import JobRequest
-from minibroker.model.queues import id_index, paged
+from minibroker.model.queues import id_index, id_table, paged
 from minibroker.wire.properties import Properties
 
 from ...support.invariants import check_invariants
@@ -86,8 +86,8 @@ def test_searches_in_a_backlog_that_is_replaced_each_time_build_no_index(broker)
 @pytest.mark.parametrize("kind", QUEUES)
 @pytest.mark.parametrize("fingerprints", [1, 1 << 16])
 def test_searches_agree_with_the_queue_while_it_changes(broker, kind, fingerprints, monkeypatch):
-    monkeypatch.setattr(id_index, "FINGERPRINTS", fingerprints)
-    monkeypatch.setattr(id_index, "BUCKETS", 2)
+    monkeypatch.setattr(id_table, "FINGERPRINTS", fingerprints)
+    monkeypatch.setattr(id_table, "BUCKETS", 2)
     chance, names = random.Random(7), [*map(str, range(40))]
     channel, held = broker.connect().channel(), []
     channel.declare_queue("jobs", durable=True, arguments=QUEUES[kind])

@@ -4,9 +4,11 @@ import secrets
 
 import pytest
 
-from minibroker_client import Connection, JobClient
+from minibroker_client import Connection, JobClient, Worker, progress
 
+from ...client.workers.flavours import Gate
 from ...support.servers.shared import shared_server
+from ...support.waiting import wait_until
 from .conftest import Command
 
 
@@ -99,3 +101,33 @@ def test_delayed_jobs_of_a_deleted_queue_can_be_listed_and_cancelled(cli, broker
     assert cli("cancel", "jobs", "a") == ["cancelled job a"]
     cli("delayed", "jobs", status=1)
     assert "no queue 'jobs'" in cli.errors
+
+
+@pytest.mark.parametrize("kind", ["server", "postgresql"])
+def test_jobs_show_progress_results_and_the_next_run(kind, request, capsys):
+    if kind == "server":
+        url, cli = request.getfixturevalue("broker"), request.getfixturevalue("cli")
+    else:
+        url = request.getfixturevalue("postgresql_url")
+        cli = Command(url, capsys)
+    worker, gate = Worker(url), Gate()
+    worker.handler("jobs", keep=600, schedule="0 3 1 1 *", timezone="Asia/Tokyo")(
+        lambda body: {"words": 3} if body == "quick" else progress({"é": 40}) or gate(body)
+    )
+    with worker, JobClient(url) as rpc:
+        rpc.send_many("jobs", ["quick", "slow"], message_id=str)
+        wait_until(lambda: rpc.job("jobs", "slow").progress)
+        counts, schedule, titles, _, running, done = cli("jobs", "jobs")
+        found = cli.json("jobs", "jobs", "--id", "slow")
+        assert cli("cancel", "jobs", "slow") == ["cancelled job slow"]
+        cli("jobs", "jobs", "--id", "slow", status=1)
+        gate.open()
+    assert counts == "1 delayed, 0 ready, 1 running, 0 retrying, 1 done, 0 failed"
+    assert (
+        schedule == f"schedule 0 3 1 1 * (Asia/Tokyo), next run at {found['schedule']['next_run']}"
+    )
+    assert found["schedule"]["next_run"].endswith("-12-31T18:00:00+00:00")
+    assert titles.endswith("progress or result")
+    assert running.split() == ["running", "slow", "0", "slow", '{"é":', "40}"]
+    assert done.split() == ["done", "quick", "0", '{"words":', "3}"]
+    assert [each["progress"] for each in found["messages"]] == [{"é": 40}]

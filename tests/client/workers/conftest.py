@@ -3,6 +3,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from minibroker.testing import TestBroker
+from minibroker_client.workers import runs
 
 from .flavours import Flavour, Gate
 
@@ -30,6 +31,11 @@ def gate(flavour):
     gate = Gate()
     yield gate
     gate.open()
+
+
+@pytest.fixture
+def quick_reports(monkeypatch):
+    monkeypatch.setattr(runs, "REPORT_INTERVAL", 0.005)
 
 
 @pytest.fixture

@@ -83,3 +83,14 @@ def take_all(url, queue):
 
 def fail(body):
     raise ValueError(f"cannot process {body}")
+
+
+def state_of(client, queue, message_id):
+    job = client.job(queue, message_id)
+    return job and job.state
+
+
+def listed(broker, queue="jobs", state=None):
+    """Return a queue's jobs, also in a test whose own client is for asyncio."""
+    with minibroker_client.JobClient(broker) as client:
+        return list(client.jobs(queue, state))

@@ -3,18 +3,19 @@
 import secrets
 import time
 from contextlib import ExitStack
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from queue import SimpleQueue
 
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker_client import Connection, JobClient, Queue, Worker
+from minibroker_client import Connection, Exchange, JobClient, Queue, Worker
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
 from ...support.waiting import TIMEOUT, wait_until
 from ..backends.namespaces import KINDS, url_of
-from .flavours import fail, take_all
+from .flavours import fail, publish, take_all
+from .urls import BACKEND_URLS, job_url  # noqa: F401 -- a fixture
 
 PROFILES = ["rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2", "rabbitmq-4.3"]
 MILLISECOND = timedelta(milliseconds=1)
@@ -224,3 +225,46 @@ def test_real_server_delivers_by_due_time_after_the_queue_was_deleted(kind):
             assert time.monotonic() >= due
     assert (message.payload, message.routing_key) == ("short", "jobs")
     assert arrivals.empty()
+
+
+# -- Celery's countdown
+
+
+def celery_task(seconds):
+    return {"task": "add", "eta": (datetime.now(UTC) + timedelta(seconds=seconds)).isoformat()}
+
+
+@pytest.mark.parametrize("keep", [None, 60])
+def test_celery_task_waits_for_its_eta_without_a_slot(broker, serve, keep):
+    tasks, seen = Exchange("tasks"), []
+    queue = Queue("jobs", tasks, "mail")
+    serve(lambda it: seen.append((it.payload, it.routing_key)), queue, pass_message=True, keep=keep)
+    for body, headers in enumerate(
+        [celery_task(3600), celery_task(-1), {"task": "add", "eta": None}, {"eta": "its own"}]
+    ):
+        publish(broker, body, exchange=tasks, routing_key="mail", headers=headers)
+    broker.clock.advance(3500)
+    assert seen == [(1, "mail"), (2, "mail"), (3, "mail")]
+    broker.clock.advance(100)
+    assert seen[3:] == [(0, "mail")]
+
+
+def test_celery_task_with_an_invalid_eta_fails(broker, serve):
+    serve(pytest.fail)
+    publish(broker, 7, headers={"task": "add", "eta": "tomorrow"})
+    assert "cannot delay the Celery task" in broker.assert_dead_lettered("jobs").exception
+
+
+@pytest.mark.integration
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("url", ["file", "rabbitmq", *BACKEND_URLS], indirect=True)
+def test_celery_task_runs_at_its_eta_on_every_url(url, request):
+    kind, started = request.node.callspec.params["url"], []
+    needs_prefix = kind in BACKEND_URLS and kind != "postgresql"
+    options = {"prefix": f"t{secrets.token_hex(6)}"} if needs_prefix else {}
+    worker = Worker(url, transport_options=options)
+    worker.handler("jobs")(lambda _: started.append(datetime.now(UTC)))
+    with worker, JobClient(url, transport_options=options) as client:
+        client.send("jobs", 7, headers=(headers := celery_task(1)))
+        wait_until(lambda: started)
+    assert started[0] >= datetime.fromisoformat(headers["eta"]) - timedelta(milliseconds=20)

@@ -13,14 +13,15 @@ from ...support.waiting import wait_until
 from .flavours import Gate, publish
 
 SHORT = 0.02
+QUORUM_MAIL = Queue("mail", queue_arguments={"x-queue-type": "quorum"})
 
 
 @pytest.fixture
 def busy(broker, flavour, gate):
     """Return a function that starts a worker for "mail", and occupies it with a job."""
 
-    def start(queue="mail", max_wait=SHORT):
-        worker = flavour.worker(broker.url, max_wait=max_wait)
+    def start(queue="mail", max_wait=SHORT, url=broker.url):
+        worker = flavour.worker(url, max_wait=max_wait)
         worker.handler("jobs")(gate)
 
         @worker.handler(queue, pass_message=True)
@@ -29,7 +30,7 @@ def busy(broker, flavour, gate):
             gate(message.payload)
 
         worker.start()
-        publish(broker, "long")
+        publish(url, "long")
         gate.wait_for(1)
         return worker
 
@@ -198,10 +199,10 @@ def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, o
 @pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
 @pytest.mark.parametrize("limit", [1, 2, 3])
 def test_keeping_a_paused_queue_alive_respects_its_policy(broker, busy, gate, monkeypatch, limit):
-    monkeypatch.setattr(sources, "RETRY_INTERVAL", 0.001)
-    monkeypatch.setattr(sources, "QUORUM_KEEPALIVE_ROUNDS", 2)
+    monkeypatch.setattr(sources, "KEEPALIVE_INTERVAL", 0.001)
+    monkeypatch.setattr(sources, "KEEPALIVE_WAIT", 0)
     broker.set_policy("low", "^mail$", {"delivery-limit": limit})
-    busy(Queue("mail", queue_arguments={"x-queue-type": "quorum"}))
+    busy(QUORUM_MAIL)
     sent = int(time.time()) - 100
     publish(broker, 7, routing_key="mail", reply_to="rpc-reply-1", timestamp=sent, expiration=500)
     wait_until(lambda: len(broker.published(routing_key="mail")) > 2)
@@ -210,32 +211,54 @@ def test_keeping_a_paused_queue_alive_respects_its_policy(broker, busy, gate, mo
     assert 0 < int(broker.published(routing_key="mail")[-1].properties.expiration) <= 400_000
 
 
-@pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_queue_that_expires_while_paused_is_reported(broker, channel, busy, gate, caplog, kind):
-    broker.set_policy("short", "^mail$", {"expires": 1000})
-    busy(Queue("mail", queue_arguments={"x-queue-type": kind}))
-    publish(broker, 1, routing_key="mail")
-    wait_for_pause(channel, 1)
-    broker.clock.advance(2)
+def wait_for_last_consumer(broker):
+    """Wait until a paused quorum queue has the consumer that keeps it alive."""
+    mail = broker.vhosts["/"].queues["mail"]
+    wait_until(lambda: mail.requeued and mail.unacked == len(mail.consumers.all) == 1)
+    return mail
+
+
+@pytest.fixture
+def expiring(flavour, monkeypatch):
+    """Return a broker that deletes unused queues. Its clock does not wait for a quiet worker."""
+    monkeypatch.setattr(sources, "KEEPALIVE_INTERVAL", 0.001)
+    broker = flavour.enter_context(Broker(clock=(clock := ManualClock())))
+    broker.set_policy("short", "^mail$", {"expires": 2000})
+    return broker, clock
+
+
+def test_paused_quorum_queue_does_not_expire_and_keeps_its_order(expiring, busy, gate):
+    broker, clock = expiring
+    busy(QUORUM_MAIL, url=broker.listen(port=0).url)
+    publish(broker, *range(5), routing_key="mail")
+    mail = wait_for_last_consumer(broker)
+    clock.advance(60)
+    assert (mail.deleted, mail.message_count, mail.requeued) == (False, 4, 1)
     gate.open()
-    wait_until(lambda: "lost the consumer" in caplog.text)
-    assert "an `expires` policy" in caplog.text
+    gate.wait_for(6)
+    assert gate.received == ["long", *range(5)]
 
 
-@pytest.mark.parametrize(
-    ("headers", "warnings"),
-    [
-        ({"task": "add", "eta": "2100-01-01T00:00:00+00:00"}, 1),
-        ({"task": "add", "eta": None}, 0),
-        ({"eta": "the application's own header"}, 0),
-    ],
-)
-def test_celery_countdown_causes_one_warning(broker, serve, caplog, headers, warnings):
-    received = []
-    serve(received.append)
-    publish(broker, 1, 2, headers=headers)
-    wait_until(lambda: received == [1, 2])
-    assert caplog.text.count("countdown or eta") == warnings
+def test_paused_quorum_queue_leaves_its_last_job_to_another_worker(
+    broker, busy, serve, monkeypatch
+):
+    monkeypatch.setattr(sources, "KEEPALIVE_INTERVAL", 0.001)
+    busy(QUORUM_MAIL)
+    publish(broker, 1, routing_key="mail")
+    wait_for_last_consumer(broker)
+    serve((received := []).append, QUORUM_MAIL)
+    wait_until(lambda: received == [1])
+
+
+def test_paused_classic_queue_does_not_expire(expiring, busy):
+    broker, clock = expiring
+    busy(url=broker.listen(port=0).url)
+    publish(broker, 1, routing_key="mail")
+    mail = broker.vhosts["/"].queues["mail"]
+    wait_until(lambda: mail.requeued)
+    for _ in range(3):
+        clock.advance(1.5)
+        wait_until(lambda: mail.expiry_timer.when == mail.vhost.now() + 2000)
 
 
 def test_handler_limit_leaves_slots_for_other_queues(broker, flavour, gate, rpc):

@@ -46,3 +46,10 @@ def job_url(request, tmp_path):
             broker = stack.enter_context(Broker(data=data, fsync="never"))
             server = None if kind == "object" else broker.listen("127.0.0.1")
             yield server.url.replace("amqp", kind) if server else broker
+
+
+def on_listing_urls(test):
+    """Run a test on each URL that has job calls."""
+    return pytest.mark.integration(
+        pytest.mark.parametrize("url", LISTING_URLS, indirect=True)(test)
+    )

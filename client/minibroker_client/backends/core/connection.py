@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from minibroker.errors import AMQPError, ConnectionForced
 from minibroker.model.broker_model import BrokerModel
@@ -30,6 +31,7 @@ from minibroker.model.locks import InheritedLock
 from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.settlement import Settlement
+from minibroker.wire.properties import CONDITION
 
 from ...remote.driver import Driver, DriverError, SupportsAbandon
 from .calls import DriverCalls, Phase
@@ -46,10 +48,22 @@ from .topology_cache import TopologyCache
 from .vhost import PROFILE, BackendVHost
 from .write_batch import WriteBatch
 
+if TYPE_CHECKING:
+    from minibroker.jobs.conditions import Condition
+
 _inherited: list[Driver] = []
 """Drivers inherited from the parent process. They stay referenced, because a library may close the
 parent's connection when its client is garbage-collected.
 """
+
+
+@runtime_checkable
+class SupportsConditions(Protocol):
+    """Optional interface for drivers whose `put` checks the `CONDITION` header."""
+
+    def bind_condition(self, backend: BackendConnection, condition: Condition) -> Condition:
+        """Replace a condition's run with the driver's name for its lease."""
+        ...
 
 
 class BatchingChannel(Channel):
@@ -65,6 +79,16 @@ class BatchingChannel(Channel):
         if settlement.requeue and queue.deleted and queue.may_keep_messages:
             self.connection.leases.schedule_requeue(entries)  # the model would ack them
         super()._settle_group(entries, settlement)
+
+    def _publish_if(self, condition: Condition, message: Message, mandatory: bool) -> int:
+        """Pass a condition on to the driver, which checks it when it stores the message."""
+        driver = self.connection.driver
+        queues = self._route(message)
+        if queues and isinstance(driver, SupportsConditions):
+            condition = driver.bind_condition(self.connection, condition)
+        headers = {**message.headers, CONDITION: str(condition)}
+        message.properties = message.properties.replace(headers=headers)
+        return self._report_and_enqueue(message, queues, mandatory)
 
     def _publish_confirmed(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool

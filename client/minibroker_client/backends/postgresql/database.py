@@ -41,6 +41,9 @@ READ_ONLY = "25006"
 CONFLICTS = frozenset({"40001", "40P01"})
 """The SQLSTATEs of a serialization failure and a deadlock, which roll the statement back."""
 MAX_CONFLICTS = 100
+LOCK_NOT_AVAILABLE = "55P03"
+SHORT_LOCK_WAIT = "set_config('lock_timeout', '20ms', true)"
+"""An expression that keeps an application's transaction from blocking this connection."""
 DURABLE_COMMIT = (
     "CASE current_setting('synchronous_commit') "
     "WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"

@@ -15,13 +15,36 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from ...remote.driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
+from minibroker.common.lazy_imports import LazyModule
+from minibroker.jobs.requests import ID_IS_LOCKED
+from minibroker.wire.properties import CONDITION
+
+from ...remote.driver import (
+    MIB,
+    DriverError,
+    Expired,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+)
 from ...transport.base import Address
 from ..core.shared import lease_option
 from ..core.topology import entity_key
 from ..transport import RemoteTransport
 from . import statements
-from .database import Database, Parameter, Row, array, escape
+from .database import (
+    LOCK_NOT_AVAILABLE,
+    SHORT_LOCK_WAIT,
+    Database,
+    Parameter,
+    Row,
+    StatementError,
+    array,
+    escape,
+)
 from .listener import Listener
 from .readiness import Readiness
 from .registry import PostgresRegistry
@@ -30,10 +53,16 @@ from .statements import MAX_ID
 from .topology_table import PostgresTopology, digest
 
 if TYPE_CHECKING:
+    from minibroker.jobs.conditions import Condition
     from minibroker.jobs.requests import JobRequest
     from minibroker.model.contents import JobResult
 
     from ..core.connection import BackendConnection
+    from . import conditions, job_statements, runs
+else:  # few programs need them
+    conditions = LazyModule(f"{__package__}.conditions")
+    job_statements = LazyModule(f"{__package__}.job_statements")
+    runs = LazyModule(f"{__package__}.runs")
 
 FEATURES = Features(
     priority=True,
@@ -62,6 +91,8 @@ class PostgresDriver:
         self.channel = self.schema.name if notify is None or notify else ""
         """The channel to notify, or an empty string for none."""
         self.max_priorities: dict[str, int] = {}
+        self.cancellable_queues: set[str] = set()
+        """The queues whose leases get negative tokens, by which other clients recognize them."""
         self._address, self._readiness = address, Readiness()
         self._written: set[str] = set()
         """The queues that this driver has published to, possibly just after their deletion."""
@@ -94,6 +125,10 @@ class PostgresDriver:
         from .jobs import Request  # noqa: PLC0415 -- loads the broker's operations on messages
 
         return Request(backend, self, request).run()
+
+    def bind_condition(self, backend: BackendConnection, condition: Condition) -> Condition:
+        """Replace a condition's run with its lease."""
+        return runs.bind_condition(backend, condition)
 
     # -- Queues
 
@@ -151,18 +186,66 @@ class PostgresDriver:
         """Insert the messages, and report the topology version and the deleted queues."""
         queues = {each.queue for each in batch}
         self._written |= queues
-        for part in _split(batch, self.features.max_message_size):
-            rows = statements.encode_rows(part, self.max_priorities)
-            self.topology.run(statements.PUT, *rows, self.channel)
+        refused: list[Refused] = []
+        if [each for each in batch if CONDITION in (each.message.properties.headers or ())]:
+            refused = self._put_conditional(batch)
+        else:
+            for part in _split(batch, self.features.max_message_size):
+                self._insert(part)
         self._readiness.expect_messages()
         for queue in queues:
             self._readiness.mark_ready(escape(queue))
         version = self.topology.latest
         if version == self.topology.applied:
-            return Put(version)
+            return Put(version, refused)
         keys = {entity_key("q", queue): queue for queue in queues}
         deleted = keys.keys() - self.topology.load_keys(list(keys))
-        return Put(version, deleted_queues=[keys[key] for key in deleted])
+        return Put(version, refused, deleted_queues=[keys[key] for key in deleted])
+
+    def _insert(self, batch: Sequence[Outgoing]) -> None:
+        rows = statements.encode_rows(batch, self.max_priorities)
+        self.topology.run(statements.PUT, *rows, self.channel)
+
+    def _put_conditional(self, batch: Sequence[Outgoing]) -> list[Refused]:
+        """Store a batch that has conditions, and return the unique jobs whose IDs are locked."""
+        refused: list[Refused] = []
+        place = 0
+        for part in _split(batch, self.features.max_message_size):
+            for each in conditions.split_conditional(part):
+                if isinstance(each, list):
+                    self._insert(each)
+                elif not self._insert_if(each):
+                    refused += (Refused(place + n, ID_IS_LOCKED) for n in range(each.count))
+                place += len(each) if isinstance(each, list) else each.count
+        return refused
+
+    def _insert_if(self, put: conditions.ConditionalPut) -> bool:
+        """Store conditional messages, or return `False` if a transaction has locked an ID.
+
+        If their queue is deleted, they replace nothing.
+        """
+        exists = "{same_tables} AND EXISTS (SELECT FROM {schema}.topology WHERE digest = $digest)"
+        self.schema.ensure_id_index(self.database)
+        values = put.values(self.max_priorities, self.channel)
+        values["digest"] = digest(entity_key("q", put.queue))
+        statement = job_statements.numbered(put.clauses(exists) + statements.PUT_RESULT, values)
+        if not put.locks:
+            self.topology.run(*statement)
+            return True
+        begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {SHORT_LOCK_WAIT}; "
+        with self.database.lock:
+            try:
+                self.database.run_script(self.schema.sql(begin + put.lock_statement()))
+                self.topology.run(*statement)
+                # A commit that notifies waits for a lock too.
+                self.database.run_script("SET LOCAL lock_timeout = DEFAULT; COMMIT")
+            except BaseException as error:
+                if isinstance(error, StatementError) and error.sqlstate == LOCK_NOT_AVAILABLE:
+                    self.database.run_script("ROLLBACK")
+                    return False
+                self.database.close()  # no other statement may join the transaction
+                raise
+        return True
 
     # -- Leasing
 
@@ -223,6 +306,8 @@ class PostgresDriver:
 
     def _take(self, statement: str, queue: str, limit: int, *more: Parameter) -> list[Leased]:
         name, number = escape(queue), secrets.randbits(62)
+        if queue in self.cancellable_queues:
+            number = -(1 << 62) - number
         self._last_leases.append((name, number))
         rows = self.run(statement, name, limit, self._lease_ms, number, *more)
         return statements.decode_rows(queue, rows)

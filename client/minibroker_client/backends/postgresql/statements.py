@@ -52,15 +52,14 @@ SELECT queue, priority, clock_timestamp() + delay * {MILLISECOND}, expires, fiel
     substr(CAST({bodies} AS bytea), start, size)
 FROM json_to_recordset(CAST(CAST({rows} AS text) AS json)) AS new (
     queue text, priority integer, delay bigint, expires bigint, fields text,
-    start integer, size integer)
+    start integer, size integer, number integer)
 WHERE {condition}
 RETURNING CASE WHEN CAST({channel} AS text) <> ''
     THEN CAST(pg_notify(CAST({channel} AS text), queue) AS text) END"""
 
 
-PUT = f"""
-WITH inserted AS ({insert("$1", "$2", "$3", "{same_tables}")})
-SELECT {VERSION}, {DURABLE_COMMIT} FROM {STATE} WHERE {{same_tables}}"""
+PUT_RESULT = f"\nSELECT {VERSION}, {DURABLE_COMMIT} FROM {STATE} WHERE {{same_tables}}"
+PUT = f"WITH inserted AS ({insert('$1', '$2', '$3', '{same_tables}')}){PUT_RESULT}"
 
 _SKIP_LOCKED = "FOR UPDATE SKIP LOCKED"
 _DUE_ROWS = first_rows("id", f"queue = name AND {IS_DUE}", "due", "$2", _SKIP_LOCKED)
@@ -147,9 +146,17 @@ DELETE = (
 """Delete a queue's rows. If its topology entry `$3` exists, they keep the IDs above `$2`."""
 
 
-def encode_rows(batch: Sequence[Outgoing], max_priorities: Mapping[str, int]) -> tuple[str, bytes]:
-    """Return a JSON array with an object for each message, and the concatenated bodies."""
-    rows, start = [], 1
+def encode_rows(
+    batch: Sequence[Outgoing],
+    max_priorities: Mapping[str, int],
+    more: Sequence[Mapping[str, object]] = (),
+) -> tuple[str, bytes]:
+    """Return a JSON array with an object for each message, and the concatenated bodies.
+
+    `more` has further members for the objects.
+    """
+    rows: list[dict[str, object]] = []
+    start = 1
     for queue, message, expires, delay in batch:
         size = len(message.body)
         rows.append({
@@ -159,6 +166,8 @@ def encode_rows(batch: Sequence[Outgoing], max_priorities: Mapping[str, int]) ->
             "fields": json.dumps(message_to_fields(message)), "start": start, "size": size,
         })  # fmt: skip
         start += size
+    for row, members in zip(rows, more, strict=False):
+        row.update(members)
     return json.dumps(rows), b"".join(each.message.body for each in batch)
 
 

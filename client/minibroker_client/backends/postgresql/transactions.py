@@ -12,14 +12,16 @@ from collections.abc import Sequence
 from minibroker.errors import MiniBrokerError
 from minibroker.model.message import Message
 
-from ...exceptions import NotFound, PreconditionFailed
+from ...exceptions import NotFound, NotSupported, PreconditionFailed
 from ..core.connection import BackendConnection
 from ..core.queue import BackendQueue
 from ..core.topology import entity_key
 from ..core.transport_connection import BackendTransportConnection
 from . import statements
 from .caller_connections import CallerConnection
-from .database import escape
+from .conditions import split_conditional
+from .database import Parameter, escape
+from .job_statements import parameters_of, with_placeholders
 from .postgresql_driver import FEATURES, PostgresDriver
 from .topology_table import digest
 
@@ -27,6 +29,13 @@ IDENTITY = "concat(current_database(), ' ', extract(epoch FROM pg_postmaster_sta
 """Identifies a database on a running server, whatever host name or pooler leads to it. An ID in a
 table would be the same in a copy of the database, and reading a missing table aborts a transaction.
 """
+IS_UNCHANGED = """{same_tables} AND EXISTS (
+    SELECT FROM {schema}.topology WHERE digest = $digest AND value = $entry)"""
+MARK_TRANSACTION = """
+SELECT set_config('minibroker.in_transaction', 'on', true)
+WHERE current_setting('transaction_isolation') IN ('read committed', 'read uncommitted')"""
+FIND_MARK = "SELECT 1 WHERE current_setting('minibroker.in_transaction', true) = 'on'"
+"""The mark ends with its transaction, so this finds none in autocommit mode."""
 
 
 class Target:
@@ -50,6 +59,18 @@ class Target:
         statement = f"SELECT 1 WHERE {IDENTITY} = {connection.placeholder.format('identity')}"
         return await connection.has_rows(statement, {"identity": self._identity})
 
+    async def may_lock(self, connection: CallerConnection) -> bool:
+        """Return whether a connection has an open transaction, in which unique jobs can be locked.
+
+        Raises `NotSupported` if that transaction cannot see the jobs of concurrent senders.
+        """
+        if not await connection.has_rows(MARK_TRANSACTION, {}):
+            raise NotSupported(
+                "unique= in transaction= requires the isolation level READ COMMITTED, because an "
+                "older snapshot can miss a duplicate. Send the job after the commit instead"
+            )
+        return await connection.has_rows(FIND_MARK, {})
+
     async def insert(
         self,
         connection: CallerConnection,
@@ -61,6 +82,7 @@ class Target:
 
         With `if_unchanged`, nothing is inserted if the queue has been deleted or replaced. That is
         not checked for a new target, which a transaction's snapshot may be too old to see.
+        Duplicates of unique jobs count as inserted.
         """
         for message, _ in messages:
             if len(message.body) > FEATURES.max_message_size:
@@ -68,18 +90,24 @@ class Target:
                     f"message size {len(message.body)} is larger than the maximum of "
                     f"{FEATURES.max_message_size} bytes"
                 )
-        batch = [self._queue.outgoing(*each) for each in messages]
-        rows, bodies = statements.encode_rows(batch, self._max_priorities)
-        values = {"rows": rows, "bodies": bodies, "channel": self._channel}
-        mark, condition = connection.placeholder.format, "true"
-        if if_unchanged:
-            condition = (
-                f"{{same_tables}} AND EXISTS (SELECT FROM {{schema}}.topology "
-                f"WHERE digest = {mark('digest')} AND value = {mark('entry')})"
-            )
-        statement = statements.insert(mark("rows"), mark("bodies"), mark("channel"), condition)
-        entry = self._entry if if_unchanged else {}
-        return await connection.has_rows(self._schema.sql(statement), values | entry)
+        (part,) = split_conditional([self._queue.outgoing(*each) for each in messages])
+        condition = IS_UNCHANGED if if_unchanged else "true"
+        if isinstance(part, list):
+            rows, bodies = statements.encode_rows(part, self._max_priorities)
+            values: dict[str, Parameter] = {
+                "rows": rows,
+                "bodies": bodies,
+                "channel": self._channel,
+            }
+            statement = statements.insert("$rows", "$bodies", "$channel", condition)
+        else:
+            await connection.has_rows(self._schema.sql(part.lock_statement()), {})
+            values = part.values(self._max_priorities, self._channel)
+            statement = f"{part.clauses(condition)} SELECT 1 WHERE {condition}"
+        values |= self._entry
+        used = {name: values[name] for name in parameters_of(statement)}
+        statement = with_placeholders(statement, connection.placeholder.format)
+        return await connection.has_rows(self._schema.sql(statement), used)
 
 
 def find_target(connection: BackendTransportConnection, name: str) -> Target:

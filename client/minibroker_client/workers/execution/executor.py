@@ -44,6 +44,10 @@ class Executor(ABC):
                 raise
             return handler.errors.describe(error)
 
+    def can_interrupt(self, handler: Handler) -> bool:
+        """Return whether cancelling `run` ends the handler. A thread would continue."""
+        return handler.is_async
+
     @abstractmethod
     async def _call(self, handler: Handler, message: IncomingMessage) -> Result:
         """Run a handler. A failure in the worker's own process may also be raised."""

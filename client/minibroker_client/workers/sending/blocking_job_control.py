@@ -10,6 +10,7 @@ from typing import Any
 from minibroker.jobs.requests import JobState
 
 from ...queue import Queue
+from ..outgoing import JobId
 from .job_control import JobControl, JobPages, States
 from .job_info import DelayedJob, JobInfo
 
@@ -24,7 +25,7 @@ class BlockingJobControl:
     def jobs(
         self, queue: str | Queue, state: States = None, *, timeout: float | None = 30
     ) -> Iterator[JobInfo]:
-        """Iterate over a queue's jobs: the delayed, ready, running, retrying and failed ones.
+        """Iterate over a queue's jobs: the delayed, ready, running, retrying, done and failed ones.
 
         Jobs are fetched in pages. A list of more than 100 is not a snapshot, so a job that changes
         its state meanwhile can be missing or appear twice.
@@ -41,11 +42,12 @@ class BlockingJobControl:
         return self._iterate(JobPages(JobInfo, queue, state, timeout))
 
     def job(
-        self, queue: str | Queue, message_id: str, *, timeout: float | None = 30
+        self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30
     ) -> JobInfo | None:
-        """Return the job with an ID, or `None` if it has succeeded, was removed or never existed.
+        """Return the job with an ID, or `None` if there is none.
 
-        If several jobs have this ID, the result is the one whose state `jobs` lists first.
+        A job that has succeeded is gone, unless its handler has `keep`. If several jobs have this
+        ID, the result is the one whose state `jobs` lists first.
 
         Args:
             queue: The queue that the job was sent to.
@@ -78,7 +80,9 @@ class BlockingJobControl:
         return self._iterate(JobPages(DelayedJob, queue, "delayed", timeout))
 
     def job_counts(self, queue: str | Queue, *, timeout: float | None = 30) -> dict[JobState, int]:
-        """Return the number of a queue's jobs in each of the five states, without reading any job.
+        """Return the number of a queue's jobs in each state, without reading any job.
+
+        `"done"` is listed once a worker with `keep` has started. Until then, looking it up gives 0.
 
         Args:
             queue: The queue that the jobs were sent to.
@@ -90,11 +94,12 @@ class BlockingJobControl:
         """
         return self._run(lambda client: client.job_counts(queue, timeout=timeout))
 
-    def cancel(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    def cancel(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
 
-        If several jobs have this ID, all waiting ones are removed. The removal is stored before
-        this returns. The search reads all waiting jobs. MiniBroker indexes them if it is repeated.
+        If its handler has `keep` or `schedule`, a running job is removed too. Its `progress` then
+        raises `JobCancelled`, and its result or retry is dropped. If several jobs have this ID, all
+        of them are removed. The removal is stored before this returns.
 
         A broker restart or a lost connection requeues the running jobs. Such a job can be cancelled
         although its earlier run continues.
@@ -105,8 +110,8 @@ class BlockingJobControl:
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 
         Returns:
-            `True` if the job was removed and will not run. `False` if no such job was waiting, or
-            if a consumer has a job with this ID. That job then keeps its retries.
+            `True` if the job was removed. `False` if there is no such job, or if a consumer has one
+            that cannot be cancelled. That job then keeps its retries.
 
         Raises:
             NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
@@ -116,7 +121,7 @@ class BlockingJobControl:
         """
         return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
 
-    def retry(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    def retry(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
 
         If several failed jobs have this ID, the oldest one is retried. An empty ID selects the
@@ -138,7 +143,7 @@ class BlockingJobControl:
         """
         return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
 
-    def discard(self, queue: str | Queue, message_id: str, *, timeout: float | None = 30) -> bool:
+    def discard(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Delete a failed job. If several have this ID, the oldest one is deleted.
 
         Args:
@@ -161,7 +166,7 @@ class BlockingJobControl:
 
         Args:
             queue: The queue that the jobs were sent to.
-            state: Delete the jobs in this state or these states instead, such as `"failed"`.
+            state: Delete the jobs in this state or these states instead, such as `"done"`.
                 Running jobs cannot be purged.
             timeout: Maximum time to connect and to wait for the broker, in seconds.
 

@@ -8,8 +8,8 @@ from typing import Any, Self
 
 from minibroker.common.signals import raised_by_signal_handler
 
-from ...exceptions import SendManyError, UnconfirmedJob
-from ..outgoing import JobMessage, OutgoingJob
+from ...exceptions import NotSupported, SendManyError, UnconfirmedJob
+from ..outgoing import JobId, JobMessage, OutgoingJob, to_id
 
 BATCH_SIZE = 500
 """The maximum number of jobs in a batch, which is published without yielding to the event loop."""
@@ -27,7 +27,7 @@ class BulkSend:
         self,
         outgoing: OutgoingJob,
         bodies: object,
-        id_of: Callable[[Any], str] | None,
+        id_of: Callable[[Any], JobId] | None,
         in_transaction: bool = False,
     ) -> None:
         if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping):
@@ -37,6 +37,8 @@ class BulkSend:
             )
         if id_of is not None and not callable(id_of):
             raise TypeError(f"message_id must be a function of the body, got {id_of!r}")
+        if id_of is None and outgoing.is_unique:
+            raise ValueError("unique= requires message_id=, a function that returns a body's ID")
         self.confirmed: list[str] = []
         """The IDs of the earlier batches."""
         self._outgoing, self._id_of = outgoing, id_of
@@ -108,6 +110,7 @@ class BulkSend:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None and (
             self._in_transaction
+            or (isinstance(error, NotSupported) and self._outgoing.is_unique and not self.confirmed)
             or not isinstance(error, Exception)
             or raised_by_signal_handler(error)
         ):
@@ -134,6 +137,6 @@ class BulkSend:
 
 
 def _checked_id(message_id: object) -> str:
-    if not message_id or not isinstance(message_id, str):
+    if message_id is None or message_id == "":
         raise TypeError(f"message_id must return a non-empty string, got {message_id!r}")
-    return message_id
+    return message_id if type(message_id) is str else to_id(message_id)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from minibroker.jobs.requests import STATES, JobRequest
+
 from ...queue import Queue
 from ..common import logger
 from ..dialects.declarations import declare_work_queue
@@ -24,6 +26,7 @@ class DeclaredQueues:
         self._arguments: dict[str, dict[str, object] | None] = {}
         """The arguments that the broker has accepted, or `None` if the queue may have others."""
         self._checked: set[str] = set()
+        self._indexed: dict[str, Session] = {}
 
     def is_outdated(self, outgoing: OutgoingJob, session: Session) -> bool:
         """Return whether a send has a definition that was not declared on this connection."""
@@ -36,6 +39,17 @@ class DeclaredQueues:
         queue, definition = outgoing.queue, outgoing.definition
         self._arguments[queue] = await declare_work_queue(session.pool, queue, definition)
         self._latest[queue] = session, definition
+
+    def is_indexed(self, outgoing: OutgoingJob, session: Session) -> bool:
+        """Return whether `prepare_unique` has been called on this connection."""
+        return self._indexed.get(outgoing.queue) is session
+
+    async def prepare_unique(self, outgoing: OutgoingJob, session: Session) -> None:
+        """Have the broker index a queue's IDs. Raises `NotSupported` if it has no unique jobs."""
+        if not self.is_indexed(outgoing, session):
+            requests = session.dialect.job_requests("unique=")
+            await requests.perform(JobRequest("index", outgoing.queue, states=STATES))
+            self._indexed[outgoing.queue] = session
 
     def has_unchecked_priority(self, outgoing: OutgoingJob) -> bool:
         """Return whether this is the first send with a priority to a queue of known arguments."""

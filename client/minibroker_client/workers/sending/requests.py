@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
+from ..dialects.job_requests import until_unlocked
 from ..sessions import Session, Sessions
 from .calls import closed_error
 
@@ -31,6 +33,7 @@ class Requests:
         seconds: float | None,
         failure: str,
         spent: float = 0,
+        needs_id_lock: bool = False,
     ) -> T:
         """Run an operation for the rest of `seconds`. `failure` begins the text of the timeout."""
         if self.closed.is_set():
@@ -42,8 +45,10 @@ class Requests:
             nonlocal reason
             reason = str(error) or reason
 
+        step = partial(until_unlocked, attempt, on_wait=on_error) if needs_id_lock else attempt
+
         async def run(session: Session) -> None:
-            results.append(await attempt(session))
+            results.append(await step(session))
 
         limit = asyncio.timeout(None if seconds is None else seconds - spent)
         try:
@@ -52,7 +57,7 @@ class Requests:
                 first_error = None
                 if (session := await self._sessions.open_session()) is not None:
                     try:  # the retry loop costs as much as the attempt
-                        return await attempt(session)
+                        return await step(session)
                     except TEMPORARY_ERRORS as error:
                         first_error = error
                 await self._sessions.retry(run, TEMPORARY_ERRORS, on_error, seconds, first_error)

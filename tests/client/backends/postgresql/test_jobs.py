@@ -8,7 +8,6 @@ from minibroker_client.exceptions import PreconditionFailed
 from minibroker_client.settings.sqs_arguments import DELAY_HEADER
 from minibroker_client.workers.sending import job_control
 
-from ....support.releases import ROOT
 from ....support.waiting import wait_until
 from .admin import run
 
@@ -183,17 +182,3 @@ def test_rows_of_other_programs_are_listed_and_found(client, address, fields, me
     assert [job.message_id for job in client.jobs("jobs", "failed")] == [message_id]
     assert not client.retry("jobs", "other")
     assert client.retry("jobs", message_id)
-
-
-def test_the_manuals_recipe_for_periodic_jobs_keeps_one_run_scheduled(client, url, address):
-    manual = (ROOT / "docs/jobs/recipes.md").read_text(encoding="utf-8")
-    recipe = manual.partition("## Periodic jobs")[2].split("```")[1].removeprefix("python")
-    recipe, names = recipe.replace('"file:queue-data"', repr(url)), {}
-    exec(recipe, names)
-    first = names["scheduled"].message_id
-    exec(recipe, names)  # a restart
-    assert names["scheduled"].message_id == first
-    run(address, "UPDATE {schema}.messages SET due = NULL")
-    with names["client"], names["worker"]:
-        wait_until(lambda: client.job("cleanup", first) is None)
-    assert [job.state for job in client.jobs("cleanup")] == ["delayed"]
