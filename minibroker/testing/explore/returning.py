@@ -63,7 +63,15 @@ class Returning:
         owner = self._faults.clients.owner_of(consumer.channel.connection)
         is_stopped = owner is not None and (owner.is_stopped or owner.has_ended)
         is_done = place in self._unfinished and place in self.served
-        return not (is_stopped or is_done) and application.backlog()[place] > 0
+        has_work = application.backlog()[place] > 0 or self._awaits_delayed_job(consumer)
+        return has_work and not (is_stopped or is_done)
+
+    def _awaits_delayed_job(self, consumer: Consumer) -> bool:
+        """Return whether the fault has dropped a worker whose next job the clock may make due."""
+        queues = (each for vhost in self._application.vhosts() for each in vhost.queues.values())
+        delays = (each for each in queues if each.part.role == "stage" and each.message_count)
+        is_dropped = consumer.channel.connection in self.dropped
+        return is_dropped and any(each.part.work_queue == consumer.queue.name for each in delays)
 
     def _is_starting(self) -> bool:
         application = self._application

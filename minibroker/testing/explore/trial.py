@@ -350,6 +350,7 @@ class Trial:
                 for queue, each in zip(queues, places, strict=True)
                 if each not in reference.traffic.consumer_sites
                 and queue.settings.dead_letter_exchange is None
+                and queue.part.role != "results"  # the copy replaces the first result
             )
 
     def _on_delivery(self, application: Application, case: Case, place: str, is_own: bool) -> None:

@@ -184,6 +184,27 @@ class TestCorrectPrograms:
         result.assert_outcomes(passed=1)
         result.stdout.fnmatch_lines(["*skipped: only a consumer that broker_consumer runs*"])
 
+    @pytest.mark.full
+    def test_worker_with_a_schedule_and_results(self, explore):
+        tests = """
+            from minibroker_client import JobClient, Worker
+
+            def test_it(broker, broker_clock):
+                worker = Worker(broker, transport_options={"interval_start": 0.01})
+                client = JobClient(broker, transport_options={"interval_start": 0.01})
+                worker.handler("index", keep=60)(abs)
+
+                @worker.handler("scan", schedule=2, retries=3, backoff=0)
+                def scan(due):
+                    client.send("index", -7, message_id="a", unique="waiting")
+
+                broker_clock.advance("1s")  # so that the second run uses another delay queue
+                with client, worker:
+                    broker_clock.advance("1s")
+                    assert client.job("index", "a").result == 7
+        """
+        explore(tests).assert_outcomes(passed=1)
+
 
 @pytest.mark.integration
 class TestDiagnosis:
