@@ -111,7 +111,8 @@ class BlockingJobControl:
 
         Returns:
             `True` if the job was removed. `False` if there is no such job, or if a consumer has one
-            that cannot be cancelled. That job then keeps its retries.
+            that cannot be cancelled. That job then keeps its retries. `False` also for the next
+            run of a schedule.
 
         Raises:
             NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
