@@ -134,6 +134,27 @@ export function button(text, onclick, kind) {
   return h("button", { type: "button", class: kind, onclick }, text);
 }
 
+// The second click of a double click must not act, even if another button has moved under the pointer.
+const ignoreRepeat = (event) => event.detail > 1 && event.preventDefault();
+
+// A button that changes the broker at once, or loads what its dialog shows. If `act()` throws, the error becomes a notice.
+export function actionButton(page, text, act, kind) {
+  const onclick = async (event) => {
+    const element = event.currentTarget;
+    ignoreRepeat(event);
+    if (event.defaultPrevented || element.isBusy) return;
+    element.isBusy = true;
+    try {
+      await act();
+    } catch (error) {
+      page.notify(error.message, "bad");
+    } finally {
+      element.isBusy = false;
+    }
+  };
+  return button(text, onclick, kind);
+}
+
 // The search field of a view, which the "/" key focuses. `changed(text)` is called on each input.
 export function searchBox({ label, placeholder = label, value, changed, key, maxlength }) {
   const oninput = (event) => changed(event.target.value);
@@ -231,7 +252,7 @@ export function form({ fields, action, act, danger, key, extra }) {
     },
     fields.map(field),
     h("p", { class: "error", role: "alert" }),
-    h("div", { class: "bar form-actions" }, extra, h("button", { type: "submit", class: classes("main", danger && "danger") }, action)),
+    h("div", { class: "bar form-actions" }, extra, h("button", { type: "submit", class: classes("main", danger && "danger"), onclick: ignoreRepeat }, action)),
   );
 }
 

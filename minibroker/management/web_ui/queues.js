@@ -2,15 +2,13 @@
 
 import { call, path } from "./api.js";
 import { charts, SAMPLES } from "./chart.js";
+import { declareQueue } from "./declare_queue.js";
 import { count, exchangeName, h, size, viewUrl } from "./dom.js";
 import { deadLetterTarget, FEATURE_COLUMNS, featureBadges, settingsOf, typeBadge } from "./features.js";
 import { Jobs } from "./jobs.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { Messages } from "./messages.js";
-import {
-  button, card, confirm, countCell, definitionList, dialogForm, nameLink, nameText, pairs, rateCell, readTable, routingKey, table,
-} from "./components.js";
-import { vhostField } from "./pickers.js";
+import { button, card, confirm, countCell, definitionList, nameLink, nameText, pairs, rateCell, routingKey, table } from "./components.js";
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
@@ -28,25 +26,6 @@ const delayedNote = (queue) => queue.delayed_jobs > 0 && h("div", { class: "mute
 function nameCell(queue) {
   const items = [...(queue.type === "classic" ? [] : [typeBadge(queue)]), ...featureBadges(queue)];
   return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), droppedNote(queue), delayedNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
-}
-
-function declare(page) {
-  dialogForm({
-    title: "Declare a queue",
-    fields: [
-      { name: "name", title: "Name", required: true },
-      { name: "type", title: "Type", choices: ["classic", "quorum", "stream"], half: true },
-      { ...vhostField(), half: true },
-      { name: "durable", title: "Durable", kind: "checkbox", value: true },
-      { name: "arguments", title: "Arguments", kind: "long", hint: "Example: x-message-ttl = 60000" },
-    ],
-    action: "Declare",
-    async act({ vhost, name, type, durable, arguments: text }) {
-      const body = { durable, arguments: { "x-queue-type": type, ...readTable(text) } };
-      await call("PUT", path("queues", vhost, name), body);
-      page.go(viewUrl("queues", vhost, name));
-    },
-  });
 }
 
 const list = new List({
@@ -72,7 +51,7 @@ const list = new List({
 export const queues = {
   title: () => "Queues",
   paths: (_, page) => [list.path(page)],
-  actions: (page) => button("Declare a queue …", () => declare(page), "main"),
+  actions: (page) => button("Declare a queue …", () => declareQueue(page), "main"),
   show: (page) => list.show(page),
 };
 
