@@ -62,7 +62,7 @@ GET /connections/{connection}/channels /connections/{connection}/sessions
 DELETE /connections/username/{user} /connections/{connection}
 
 [management sees_all=nobody]
-GET /aliveness-test/{vhost} /celery/unknown-results
+GET /aliveness-test/{vhost} /celery/unknown-results /whoami/access
 POST /celery/{vhost}/enable-events
 GET,DELETE /history /history/{vhost}
 [management sees_all=nobody hidden=read:queue]

@@ -8,23 +8,26 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from heapq import nlargest
 from operator import attrgetter, itemgetter
+from typing import Literal
 from urllib.parse import parse_qs
 
 from ...common.protocol_number import ANNOUNCEMENT
+from ...model.access import EMPTY, Access, Verb
 from ...model.links.status import links_of
 from ...model.statistics import sum_counts, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
 from ..lists import counted_vhosts, detailed
 from ..login import log_in
-from ..permissions import ADMINISTRATOR, MANAGEMENT, MONITORED_VHOSTS, PUBLIC
+from ..permissions import ADMINISTRATOR, MANAGEMENT, MONITORED_VHOSTS, OWN_VHOSTS, PUBLIC
 from ..rates import message_totals
-from ..request import ApiRequest, ApiResponse, Resource
+from ..request import DEFAULT_EXCHANGE, ApiRequest, ApiResponse, Resource
 from ..samples import OVERVIEW
 from ..to_json import Row
 from .connections import channels_of, connections_of
 from .nodes import exchange_types
 
+VERBS: tuple[Verb, ...] = ("configure", "write", "read")
 LISTENER_KEYS = {"amqp": "listeners.tcp", "amqp/ssl": "listeners.ssl"}
 PORT_KEYS = {
     "http": "management.tcp.port",
@@ -128,6 +131,31 @@ def _whoami(request: ApiRequest) -> object:
     return row
 
 
+def _own_access(request: ApiRequest) -> object:
+    """List the user's virtual hosts, with the names that each permission does not cover.
+
+    The broker matches the patterns, because a browser's regular expressions differ from its own.
+    """
+    rows: list[Row] = []
+    for vhost in request.vhosts():
+        access = request.access(vhost)
+        denied = {verb: _denied_names(access, verb, vhost) for verb in VERBS}
+        rows.append({"vhost": vhost.name, "denied": denied})
+    return rows
+
+
+def _denied_names(access: Access, verb: Verb, vhost: VHost) -> list[str] | Literal["all"]:
+    # Without patterns, either nothing is restricted or a service decides about each operation.
+    pattern = ".*" if access.permissions is None else getattr(access.permissions, verb)
+    if pattern == ".*":
+        return []
+    if pattern in {"", EMPTY}:
+        return "all"
+    with vhost.lock:
+        names = {*vhost.queues, *vhost.exchanges}
+    return sorted(name or DEFAULT_EXCHANGE for name in names if not access.allows(verb, name))
+
+
 def _version(request: ApiRequest) -> object:
     return request.broker.profile.version
 
@@ -177,6 +205,7 @@ RESOURCES = (
     Resource("/login", {"POST": _check_login}, PUBLIC),
     Resource("/overview", {"GET": _overview}, MONITORED_VHOSTS),
     Resource("/whoami", {"GET": _whoami}, MANAGEMENT),
+    Resource("/whoami/access", {"GET": _own_access}, OWN_VHOSTS, fields=()),
     Resource("/version", {"GET": _version}, PUBLIC),
     Resource("/config/effective", {"GET": _effective_config}, ADMINISTRATOR),
     Resource("/reset", {"DELETE": _reset}, ADMINISTRATOR),

@@ -1,5 +1,6 @@
 // The entry point: routing between views, and their shared API responses, notices and login.
 
+import { ACCESS, hasAccess, hasTag, isTag, WHOAMI } from "./access.js";
 import { currentLogin, Watch } from "./api.js";
 import { clientErrors } from "./client_errors.js";
 import { channels, connection, connections } from "./connections.js";
@@ -90,6 +91,12 @@ class Page {
     return found.status === 404 ? emptyState(text) : callout("warn", this.failure(path));
   }
 
+  // Returns whether the user has a tag: may("administrator" | "policymaker" | "monitoring"), or a permission:
+  // may("configure" | "write" | "read", vhost, name). An omitted `vhost` or `name` means any.
+  may(right, vhost, name) {
+    return isTag(right) ? hasTag(this.data(WHOAMI), right) : hasAccess(this.data(ACCESS), right, vhost, name);
+  }
+
   set(changes) {
     Object.assign(this.state, changes);
     this.refresh();
@@ -120,7 +127,7 @@ class Page {
 }
 
 // The value of `--title`. It is watched, because another project's broker may start on the same port.
-const brokerTitle = () => page.data("whoami")?.minibroker_title;
+const brokerTitle = () => page.data(WHOAMI)?.minibroker_title;
 
 function draw() {
   if (drawScheduled) return;
@@ -131,7 +138,7 @@ function draw() {
     if (about === null) return; // `start` is loading it, also after a login or logout, and then draws
     document.body.classList.toggle("login", state === "login");
     if (state === "login") return drawLogin();
-    watch.watch([...new Set([...page.view.paths(page.names, page), "whoami"])]);
+    watch.watch([...new Set([WHOAMI, ACCESS, ...page.view.paths(page.names, page)])]);
     drawNavigation({
       views: Object.entries(VIEWS).filter(([kind]) => kind !== "test" || about.test),
       current: page.kind,
@@ -146,9 +153,10 @@ function draw() {
 
 function drawView() {
   const { view, kind, key } = page;
-  const content = view.show(page);
+  const isReady = watch.cached(ACCESS) !== undefined; // a view may call `page.may`
+  const content = isReady ? view.show(page) : null;
   const title = view.title(page.names, page);
-  const actions = view.actions?.(page);
+  const actions = isReady && view.actions?.(page);
   document.title = [brokerTitle(), title, "MiniBroker"].filter(Boolean).join(" · ");
   show(
     main,
