@@ -8,9 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from ..common.advice import did_you_mean
 from ..common.safe_text import safe_message
+from .arguments.queue_settings import has_effect, is_known_argument
+from .arguments.table import QUEUE_ARGUMENTS
 from .broker_model import BrokerModel
 from .policy import PLUGIN_KEYS
+from .profile import Profile
 
 _USE_BRIDGE = "to forward messages, use a bridge (minibroker bridge --help)"
 _NO_FEDERATION = f"MiniBroker does not support federation; {_USE_BRIDGE}"
@@ -45,6 +49,19 @@ def policy_warning(name: str, definition: Mapping[str, object], vhost: str) -> s
         return None
     reason = _NO_FEDERATION if keys[0].startswith("federation") else _NO_PLUGIN
     return _warning(f"{' with '.join(keys)} in policy {name!r} in vhost {vhost!r}", reason)
+
+
+def queue_argument_warning(key: str, profile: Profile) -> str | None:
+    """Return the warning for an argument of a named queue, or `None` if it has an effect."""
+    if key not in QUEUE_ARGUMENTS:
+        reason = f"the broker has no such argument{did_you_mean(key[:100], QUEUE_ARGUMENTS)}"
+    elif not is_known_argument(key, profile):
+        reason = f"the profile {profile.name} does not support it"
+    elif not has_effect(key):
+        reason = "the broker only stores it"
+    else:
+        return None
+    return _warning(f"argument {key!r:.100}", reason)
 
 
 def _warning(subject: str, reason: str) -> str:

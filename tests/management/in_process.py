@@ -52,6 +52,7 @@ BODIES = {
     "/requeue": SELECTION,
     "/requeue-plan": SELECTION,
     "{queue}/delete": {"numbers": [1, 2]},
+    "/inactive-settings-preview": {"queue_arguments": {"a": 1}, "user": {"name": ":", "tags": "a"}},
     "/bulk-delete": {"users": ["ann"]},
     "/users/{user}": {
         "tags": "management", "password": "pw", "limits": {"max-channels": 1},

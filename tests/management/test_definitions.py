@@ -169,7 +169,7 @@ def test_existing_queues_stay_and_other_objects_are_overwritten(broker: Broker) 
     broker.set_policy("ttl", "^j", {"message-ttl": 1000})
     changed = {"vhost": "/", "name": "ttl", "pattern": "^j", "definition": {"message-ttl": 5}}
     changes = import_definitions(broker, {"queues": [queue("jobs")], "policies": [changed]})
-    assert changes.changed == ["policy 'ttl' in vhost '/'"]
+    assert changes.changed == ["policy 'ttl' in vhost '/': message-ttl from 1000 to 5"]
     (left,) = changes.left_out
     assert left.startswith(
         "queues[0] 'jobs': already exists with different settings and was not changed: "
@@ -386,6 +386,8 @@ def test_the_api_reports_errors_and_changes(broker: Broker, api: ApiClient) -> N
         "removed": [],
         "left_out": [],
         "inactive": [],
+        "losses": [],
+        "removes_last_administrator": False,
     }
     assert api("POST", "/definitions-preview", definitions).json == expected
     assert api("POST", "/definitions?changes=true", definitions).json == expected
@@ -450,7 +452,7 @@ def test_a_new_default_queue_type_changes_no_queue_and_reimporting_changes_nothi
     changes = import_definitions(
         broker, {"vhosts": [{"name": "/", "metadata": {"default_queue_type": "quorum"}}]}
     )
-    assert changes.changed == ["vhost '/'"]
+    assert changes.changed == ["vhost '/': default_queue_type from unset to \"quorum\""]
     changes = import_definitions(broker, export_definitions(broker))
     assert (changes.changed, changes.left_out) == ([], [])
 

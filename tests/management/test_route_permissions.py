@@ -40,7 +40,7 @@ GET /stream/connections /stream/publishers /stream/consumers
 GET /stream/connections/{vhost} /stream/publishers/{vhost} /stream/consumers/{vhost}
 GET /vhosts/{vhost}/connections /vhosts/{vhost}/channels
 GET /healthchecks/node /healthchecks/node/{any_node}
-POST E/explain Q/actions
+POST E/explain Q/actions /inactive-settings-preview
 
 [management sees_all=management]
 GET H/alarms H/local-alarms H/virtual-hosts H/is-in-service H/ready-to-serve-clients
@@ -100,6 +100,7 @@ POST Q/move Q/copy Q/resend
 GET /parameters /parameters/{component} /parameters/{component}/{vhost} /global-parameters
 GET,PUT,DELETE /policies/{vhost}/{policy} /parameters/{component}/{vhost}/{name}
 GET,PUT,DELETE /global-parameters/{name}
+PUT,DELETE /policies-preview/{vhost}/{policy}
 
 [monitoring]
 GET /nodes /nodes/{node} M M/relative M/ets M/ets/relative M/ets/{filter} M/ets/{filter}/relative

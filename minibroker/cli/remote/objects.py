@@ -118,6 +118,7 @@ def run_declare(api: Api, options: Namespace) -> None:
         options.tags = _tags_of(api, options.name)
     if options.object == "permissions":
         vars(options).update(_complete_permissions(api, options))
+    losses = _policy_losses(api, options, "PUT")
     # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         try:
@@ -126,7 +127,19 @@ def run_declare(api: Api, options: Namespace) -> None:
             raise RequestRejected(f"{error}{_type_choices(options, str(error))}") from None
     print_done(options, "declared", options.object, options.name)
     if options.object == "policy":
-        print_warnings([api.get(*_path(options)).get("minibroker_warning")])
+        print_warnings([*losses, api.get(*_path(options)).get("minibroker_warning")])
+
+
+def _policy_losses(api: Api, options: Namespace, method: str) -> list[str]:
+    """Return a warning for each loss of messages that declaring or deleting a policy will cause."""
+    if options.object != "policy":
+        return []
+    body = _policy(options) if method == "PUT" else None
+    try:
+        preview = api.request(method, "policies-preview", options.vhost, options.name, body=body)
+    except NotFound:  # RabbitMQ has no preview
+        return []
+    return [f"queue {it['name']!r} {loss}" for it in preview["queues"] for loss in it["losses"]]
 
 
 def _tags_of(api: Api, user: str) -> str:
@@ -165,8 +178,10 @@ def _type_choices(options: Namespace, reason: str) -> str:
 def run_delete(api: Api, options: Namespace) -> None:
     """Delete an object."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
+    losses = _policy_losses(api, options, "DELETE")
     api.request("DELETE", *_path(options), *key)
     print_done(options, "deleted", options.object, options.name)
+    print_warnings(losses)
 
 
 def _path(options: Namespace) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,6 +23,8 @@ SECTIONS = {
     "{with_arguments} in vhost {vhost!r}",
 }
 """The sections of a definitions file, each with a template that uniquely describes an item."""
+SECRET_FIELDS = frozenset({"password_hash", "value"})
+"""The fields whose values are never reported. A parameter's value may contain a password."""
 
 
 @dataclass
@@ -30,12 +33,17 @@ class Changes:
 
     created: list[str] = field(default_factory=list)
     changed: list[str] = field(default_factory=list)
+    """The objects that are overwritten, each with its old and new values."""
     removed: list[str] = field(default_factory=list)
     """Can contain only the implicit `guest` user, which exists while a broker has no other user."""
     left_out: list[str] = field(default_factory=list)
     """Items of the file that were skipped, each with the reason."""
     inactive: list[str] = field(default_factory=list)
     """A warning for each item of the file that is stored but has no effect, such as a shovel."""
+    losses: list[str] = field(default_factory=list)
+    """A warning for each queue that loses messages because of the imported policies."""
+    removes_last_administrator: bool = False
+    """Whether the import leaves no administrator with a password, although there was one."""
 
     def __bool__(self) -> bool:
         return bool(self.created or self.changed or self.removed)
@@ -51,6 +59,10 @@ class Changes:
         for what in ("created", "changed", "removed", "left_out", "inactive"):
             for thing in getattr(self, what):
                 yield printable(f"{what.replace('_', ' ')}: {thing}")
+        for loss in self.losses:
+            yield printable(f"warning: {loss}")
+        if self.removes_last_administrator:
+            yield "warning: no administrator with a password remains"
 
 
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
@@ -61,9 +73,38 @@ def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
         new = {_describe(template, item): item for item in after[section]}
         changes.created += [name for name in new if name not in old]
         if section != "queues":  # Queues never change, although a later export may add their type.
-            changes.changed += [name for name in new if name in old and new[name] != old[name]]
+            changes.changed += [
+                f"{name}: {'; '.join(_overwritten(old[name], item))}"
+                for name, item in new.items()
+                if old.get(name, item) != item
+            ]
         changes.removed += [name for name in old if name not in new]
+    changes.removes_last_administrator = _has_administrator(before) > _has_administrator(after)
     return changes
+
+
+def _has_administrator(export: Mapping[str, Any]) -> bool:
+    return any("administrator" in it["tags"] and it["password_hash"] for it in export["users"])
+
+
+def _overwritten(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
+    """Describe each field that differs between two versions of an item."""
+    found = []
+    for key in {**old, **new}:
+        before, after = old.get(key), new.get(key)
+        if before == after:
+            continue
+        if key in SECRET_FIELDS:
+            found.append(f"{key} is {'replaced' if after else 'removed'}")
+        elif isinstance(before, dict) and isinstance(after, dict):
+            found += _overwritten(before, after)
+        else:
+            found.append(f"{key} from {_as_text(before)} to {_as_text(after)}")
+    return list(dict.fromkeys(found))  # a virtual host repeats its fields in `metadata`
+
+
+def _as_text(value: object) -> str:
+    return "unset" if value is None else json.dumps(value, ensure_ascii=False)
 
 
 def _describe(template: str, item: Mapping[str, Any]) -> str:

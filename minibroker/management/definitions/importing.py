@@ -28,6 +28,7 @@ from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclarati
 from ...model.inactive import global_parameter_warning, parameter_warning, policy_warning
 from ...model.parameters import INTERNAL_COMPONENTS, PROTECTED
 from ...model.policy import Policy
+from ...model.policy_preview import preview_policies
 from ...model.queues import BaseQueue
 from ...model.users import GUEST
 from ...model.vhost import VHost
@@ -102,6 +103,7 @@ def import_definitions(  # noqa: PLR0913 -- the callers differ in these rules
         tried = _Importer(copy, vhost, user)
         deque(tried.steps(definitions), maxlen=0)
         changes = difference(before, export_definitions(copy, transient=True))
+        changes.losses = list(_losses(broker, copy))
     changes.left_out, changes.inactive = tried.left_out, tried.inactive
     if not dry_run:
         importer = _Importer(broker, vhost, user, validated=True)
@@ -109,6 +111,14 @@ def import_definitions(  # noqa: PLR0913 -- the callers differ in these rules
         if log_inactive:
             log_warnings(changes.inactive)
     return changes
+
+
+def _losses(broker: CoreBroker, imported: CoreBroker) -> Iterator[str]:
+    """Yield a warning for each loss that the policies of a broker's dry-run copy would cause."""
+    for name, copy in imported.vhosts.items():
+        if (vhost := broker.vhosts.get(name)) is not None:
+            for queue in preview_policies(vhost, copy.policies):
+                yield from (f"queue {queue.name!r} in vhost {name!r} {it}" for it in queue.losses)
 
 
 def _apply(importing: _Importer, definitions: Mapping[str, Any], guest_stays: bool) -> list[str]:

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
+from ...common.advice import list_choices
+from ...common.text_values import split_commas
 from ...common.unix_time import utc_datetime
-from ...model.inactive import parameter_warning, policy_warning
+from ...model.inactive import parameter_warning, policy_warning, queue_argument_warning
+from ...model.users import IMPERSONATOR
+from ..definitions.credentials import user_tags
 from ..inactive import log_warnings, stored_warnings
 from ..lists import listed
+from ..login import TAGS
 from ..permissions import MANAGEMENT
 from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..to_json import Row
+
+MAX_CHECKED = 100
+"""The number of arguments, and of tags, that a preview checks. Each suggestion takes time."""
 
 
 def put_response_with_warning(existed: bool, warning: str | None) -> ApiResponse:
@@ -23,6 +34,28 @@ def put_response_with_warning(existed: bool, warning: str | None) -> ApiResponse
 
 def _warnings(request: ApiRequest) -> object:
     return stored_warnings(request.broker, request.vhosts())
+
+
+def _preview(request: ApiRequest) -> object:
+    """Return the warnings for the `queue_arguments` and the `user` that a client might save."""
+    keys, user = request.body.table("queue_arguments"), request.body.inner("user")
+    profile = request.broker.profile
+    found = [queue_argument_warning(key, profile) for key in islice(keys, MAX_CHECKED)]
+    found += islice(_user_warnings(user.text("name", ""), user_tags(user)), MAX_CHECKED)
+    return [each for each in found if each is not None]
+
+
+def _user_warnings(name: str, tags: str | list[str]) -> Iterator[str]:
+    """Yield a warning for a user name that cannot log in, and for each tag without effect."""
+    if ":" in name:
+        yield (
+            f"user {name!r:.100} cannot log in to the web UI or the HTTP API: "
+            "in HTTP authentication, a colon ends the user name"
+        )
+    known = (*TAGS, IMPERSONATOR)
+    for tag in split_commas(tags) if isinstance(tags, str) else tags:
+        if tag not in known:
+            yield f"tag {tag!r:.100} has no effect{list_choices(tag[:100], known)}"
 
 
 def _start_time(request: ApiRequest) -> str:
@@ -79,6 +112,7 @@ def _federation_links(request: ApiRequest) -> object:
 
 RESOURCES = (
     Resource("/inactive-settings", {"GET": _warnings}, MANAGEMENT),
+    Resource("/inactive-settings-preview", {"POST": _preview}, MANAGEMENT),
     Resource("/shovels", {"GET": _shovels}, MANAGEMENT),
     Resource("/shovels/{vhost}", {"GET": _shovels}, MANAGEMENT),
     Resource("/federation-links", {"GET": _federation_links}, MANAGEMENT),

@@ -207,6 +207,11 @@ def is_known_argument(key: str, profile: Profile) -> bool:
     return not since or getattr(profile, since) is True
 
 
+def has_effect(key: str) -> bool:
+    """Return whether an argument changes how a named queue behaves, in a profile that has it."""
+    return key in _FIELDS or key == "x-queue-type"
+
+
 def quorum_overflow(overflow: Overflow) -> Overflow:
     """Return the effective overflow mode of a quorum queue.
 

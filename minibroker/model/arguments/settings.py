@@ -48,6 +48,15 @@ class QueueSettings:
     explicit_fields: frozenset[str] = frozenset()
     """Names of the fields that were set by an argument, which decides precedence over a policy."""
 
+    @property
+    def is_at_least_once(self) -> bool:
+        """Whether at-least-once dead-lettering is requested, and its requirements are met."""
+        return (
+            self.dead_letter_exchange is not None
+            and self.dead_letter_strategy == "at-least-once"
+            and self.overflow == "reject-publish"
+        )
+
 
 @dataclass(slots=True, eq=False)
 class QueueDeclaration:

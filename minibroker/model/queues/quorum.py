@@ -378,7 +378,7 @@ class QuorumQueue(Queue):
     def _choose_strategy(self, settings: QueueSettings) -> None:
         has_exchange = settings.dead_letter_exchange is not None
         requested = has_exchange and settings.dead_letter_strategy == "at-least-once"
-        self.at_least_once = requested and settings.overflow == "reject-publish"
+        self.at_least_once = settings.is_at_least_once
         if requested and not self.at_least_once:
             self.vhost.broker.on_warning(
                 f"{self.declaration} dead-letters at most once: the at-least-once strategy "
