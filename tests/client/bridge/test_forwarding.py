@@ -223,6 +223,17 @@ def test_a_nacked_message_is_retried_in_order(
     assert near.count() == 0
 
 
+def test_no_message_overtakes_one_that_is_nacked_at_once(
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
+) -> None:
+    limit = {"x-max-length-bytes": 2, "x-overflow": "reject-publish"}
+    far.raw.call(QueueDeclare("full", arguments=limit))
+    near.publish(b"large", b"1")
+    with running(link(routing_key="full", confirm_window=1)) as forwarder:
+        wait_until(lambda: "nacked" in str(forwarder.health().last_error))
+    assert (near.count(), far.count("full")) == (2, 0)
+
+
 @pytest.mark.integration
 def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
     near: BrokerEnd, far: BrokerEnd, link: MakeLink
