@@ -23,6 +23,10 @@ CONNECTION_OPTIONS = frozenset({
     "on_unblocked", "read_timeout", "write_timeout",
 })  # fmt: skip
 """The transport options that are passed to `SharedConnection`."""
+START_TIMEOUT = 60.0
+"""Seconds that the broker process has to start. Celery's connect timeout of four seconds is meant
+for a running server, and is too short for a busy machine or a large directory.
+"""
 
 
 def names_directory(client: Any) -> bool:
@@ -118,9 +122,9 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
         return connection
 
     def _dial(self, options: dict[str, Any]) -> socket.socket:
-        storage = DirectoryOptions.for_application(options)
+        storage, timeout = DirectoryOptions.for_application(options), options["connect_timeout"]
         try:
-            return connect_with(self._directory, "broker", storage, options["connect_timeout"])
+            return connect_with(self._directory, "broker", storage, timeout, START_TIMEOUT)
         except LogError as error:  # Kombu and Celery report and retry only connection errors
             text = f"cannot open the data directory {self._directory}: {error}"
             raise exceptions.RecoverableConnectionError(text) from error

@@ -87,26 +87,32 @@ def connect_with(
     service: Literal["broker", "http"],
     options: DirectoryOptions,
     timeout: float | None,
+    start_timeout: float = 0,
 ) -> socket.socket:
-    """Connect to a directory's broker as `connect` does, with the options as one record."""
+    """Connect to a directory's broker as `connect` does, with the options as one record.
+
+    A broker that is still starting has `start_timeout` seconds, if that is longer than `timeout`.
+    """
     path = Path(os.path.realpath(directory))
     start = monotonic()
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
+    start_end = max(end, start + start_timeout)
     request = {"service": service, "installation": handshake.INSTALLATION, **options.to_dict()}
     launch: Launch | None = None
     while True:
-        left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
+        left = None if timeout is None else max(POLL_INTERVAL, min(timeout, start_end - monotonic()))
         sock = try_request(path, request, left)
         if sock is not None:
             if launch is not None:
-                _await_launch(launch, sock, min(LAUNCH_WAIT, end - monotonic()))
+                _await_launch(launch, sock, min(LAUNCH_WAIT, start_end - monotonic()))
             sock.settimeout(timeout)
             return sock
         if launch is None:
             launch = _launch_unless_served(path, options, exclusive_end)
-        if monotonic() >= end:
-            raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")
+        if monotonic() >= start_end:
+            limit = start_end - start
+            raise TimeoutError(f"the broker for {path} did not start within {limit:.3g} seconds")
         if launch is None:
             time.sleep(POLL_INTERVAL)
         elif _has_ended(launch, exclusive_end):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import select
 import signal
@@ -17,6 +18,7 @@ import pytest
 
 from minibroker import Broker, shared
 from minibroker.errors import LogLocked
+from minibroker.shared import connecting
 
 from ..support.forking import FORK_MARKS, run_in_fork
 from ..support.freezing import freeze
@@ -46,6 +48,16 @@ def host(tmp_path: Path) -> Iterator[Broker]:
 def connection(host: Broker, url: str) -> Iterator[Any]:
     with kombu.Connection(url) as instance:
         yield instance
+
+
+@pytest.mark.integration
+def test_the_broker_process_may_start_more_slowly_than_the_connect_timeout(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seconds = itertools.count(step=3)  # each look at the clock takes almost Celery's whole timeout
+    monkeypatch.setattr(connecting, "monotonic", lambda: min(next(seconds), 30))
+    with kombu.Connection(url, connect_timeout=4) as connection:
+        connection.transport.establish_connection().close()  # without Kombu's second attempt
 
 
 def fill(connection: Any, count: int) -> Any:
