@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from minibroker.jobs.conditions import Condition
 from minibroker.jobs.headers import (
     ATTEMPTS,
     DELIVERY_COUNT,
@@ -23,7 +24,7 @@ from ..settings.message_groups import DEDUPLICATION_HEADER
 
 SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues
-    DEDUPLICATION_HEADER, CONDITION,  # SQS or MiniBroker would drop the copy
+    DEDUPLICATION_HEADER,  # SQS would drop the copy
     DELIVERY_COUNT, EARLIER_DELIVERIES, "x-acquired-count",
 })  # fmt: skip
 DROPPED_HEADERS = SINGLE_USE_HEADERS | frozenset({
@@ -38,9 +39,17 @@ def application_headers(headers: Mapping[str, Any] | None) -> dict[str, Any]:
 
     With a forwarded `x-death`, a broker would take a delayed message for a dead-letter cycle.
     """
-    return without(
+    return headers_without(
         headers or {}, DROPPED_HEADERS | {ORIGINAL_QUEUE, ORIGINAL_EXCHANGE, ORIGINAL_KEY}
     )
+
+
+def headers_without(headers: Mapping[str, Any], names: frozenset[str]) -> dict[str, Any]:
+    """Copy headers without the given ones, and without a condition, which could drop the copy."""
+    kept = without(headers, names)
+    if CONDITION in kept and Condition.parse(kept[CONDITION]):
+        del kept[CONDITION]
+    return kept
 
 
 def without(values: Mapping[str, Any], names: frozenset[str]) -> dict[str, Any]:
