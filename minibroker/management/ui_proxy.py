@@ -71,7 +71,7 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
     # The web UI falls back to polling.
     no_stream = Route("/api/live", lambda _: Response(status_code=404))
     api = Route("/api/{path:path}", pass_on, methods=["GET", "POST", "PUT", "DELETE"])
-    return Starlette(routes=[*ui_routes(lambda: True), no_stream, api])
+    return Starlette(routes=[*ui_routes(lambda: True, is_proxy=True), no_stream, api])
 
 
 def _check_import(content: bytes) -> None:

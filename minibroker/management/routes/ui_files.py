@@ -36,16 +36,19 @@ HEADERS = {
 }
 
 
-def ui_routes(allows_auto_login: Callable[[], bool], is_test_broker: bool = False) -> list[Route]:
+def ui_routes(
+    allows_auto_login: Callable[[], bool], is_test_broker: bool = False, is_proxy: bool = False
+) -> list[Route]:
     """Return the routes that serve the web UI.
 
-    `allows_auto_login` returns whether a browser on this machine may skip the login form.
+    `allows_auto_login` returns whether a browser on this machine may skip the login form. A proxy
+    has its own login, which the browser cannot change.
     """
 
     def about(request: Request) -> Response:
         needs_no_login = is_local_request(request) and allows_auto_login()
         answer = {"version": __version__, "open": needs_no_login, "test": is_test_broker}
-        return JSONResponse(answer, headers=HEADERS)
+        return JSONResponse(answer | ({"proxy": True} if is_proxy else {}), headers=HEADERS)
 
     routes = [
         Route("/page/about.json", about),

@@ -1,58 +1,70 @@
 // The lists of connections and channels, and the detail view of a connection.
 
+import { WHOAMI } from "./access.js";
 import { call, path } from "./api.js";
 import { count, h, viewUrl, size } from "./dom.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { badge, badges, button, card, confirm, countCell, definitionList, nameLink, nameText, rateCell, table } from "./components.js";
 
-const NAMES = "connections?columns=name,user_provided_name,client_properties.connection_name";
+export const NAMES = "connections?columns=name,user_provided_name,client_properties.connection_name";
 const STATE_KINDS = { running: "ok", flow: "warn", blocking: "warn", blocked: "bad" };
 
-const givenName = (each) => each?.user_provided_name ?? each?.client_properties?.connection_name;
+// The name that the client gave to its connection, if it is usable.
+function givenName(each) {
+  const given = each?.user_provided_name ?? each?.client_properties?.connection_name;
+  return given && typeof given === "string" ? given : undefined;
+}
+
 const library = ({ client_properties: it }) => [it?.product, it?.version].filter((part) => part && typeof part === "string").join(" ");
 const state = (each) => each.state && badge(each.state, STATE_KINDS[each.state]);
 const rateOf = (name) => (each) => rateCell(each.message_stats?.[`${name}_details`]?.rate);
 
-// The name that the client gave to its connection, if it is usable, above the connection's address.
+// The name that the client gave to its connection, above the connection's address.
 function connectionLink(address, given) {
   const href = viewUrl("connections", address);
-  if (!given || typeof given !== "string") return nameLink(address, href);
+  if (!given) return nameLink(address, href);
   return [nameLink(given, href), h("div", { class: "hint" }, nameText(address))];
 }
 
-function close(name, onClosed) {
-  confirm(`Close connection ${name}?`, "Close", async () => {
-    await call("DELETE", path("connections", name));
+export const connectionCell = (each) => connectionLink(each.name, givenName(each));
+
+const mayClose = (page, { user }) => page.may("administrator") || user === page.data(WHOAMI).name;
+
+function close(found, onClosed) {
+  const given = givenName(found);
+  confirm(`Close connection ${given ? `${given} (${found.name})` : found.name}?`, "Close", async () => {
+    await call("DELETE", path("connections", found.name));
     onClosed?.();
   });
 }
 
 // -- Connections
 
-const connectionList = new List({
+const connectionList = (page) => new List({
   apiPath: "connections",
   noun: "connection",
   sort: "name",
   stacked: true,
-  filterBy: "address",
+  filterBy: "name or address",
+  textsOf: (each) => [each.name, givenName(each)],
   hint: "Clients appear here as soon as they connect.",
   key: (each) => each.name,
   columns: [
-    { title: "Connection", sort: "name", cell: (each) => connectionLink(each.name, givenName(each)) },
+    { title: "Connection", sort: "name", cell: connectionCell },
     { title: "Client", cell: library, optional: true },
     { title: "Protocol", cell: (each) => each.protocol, optional: true, class: "nowrap wide-only" },
     { title: "User", sort: "user", cell: (each) => nameText(each.user ?? ""), optional: true },
     { ...VHOST_COLUMN, class: "wide-only" },
     { title: "State", sort: "state", cell: state },
     { title: "Channels", sort: "channels", cell: (each) => countCell(each.channels), number: true },
-    { title: "", cell: (each) => button("Close …", () => close(each.name), "small"), class: "actions" },
+    { title: "", cell: (each) => mayClose(page, each) && button("Close …", () => close(each), "small"), class: "actions" },
   ],
 });
 
 export const connections = {
   title: () => "Connections",
-  paths: (_, page) => [connectionList.path(page)],
-  show: (page) => connectionList.show(page),
+  paths: (_, page) => [connectionList(page).path(page)],
+  show: (page) => connectionList(page).show(page),
 };
 
 // -- Channels
@@ -91,7 +103,8 @@ function channelList(page) {
     noun: "channel",
     sort: "name",
     stacked: true,
-    filterBy: "address",
+    filterBy: "name or address",
+    textsOf: (each) => [each.name, names.get(each.connection_details?.name)],
     hint: "Channels appear here as soon as a client opens them.",
     key: (each) => each.name,
     columns: [{ title: "Connection", sort: "name", cell: owner }, ...CHANNEL_COLUMNS],
@@ -126,13 +139,13 @@ function consumersOf(name, consumers) {
 }
 
 export const connection = {
-  title([name], page) {
-    const given = givenName(dataOf(page));
-    return given && typeof given === "string" ? given : name;
-  },
+  title: ([name], page) => givenName(dataOf(page)) ?? name,
   paths: ([name]) => [path("connections", name), path("connections", name, "channels"), "consumers"],
   badges: (page) => dataOf(page) && state(dataOf(page)),
-  actions: (page) => dataOf(page) && button("Close connection …", () => close(page.names[0], () => page.go("#/connections")), "danger"),
+  actions(page) {
+    const found = dataOf(page);
+    return found && mayClose(page, found) && button("Close connection …", () => close(found, () => page.go("#/connections")), "danger");
+  },
   show(page) {
     const [first, second, third] = connection.paths(page.names);
     const found = page.data(first);

@@ -63,7 +63,7 @@ const list = new List({
 export const exchanges = {
   title: () => "Exchanges",
   paths: (_, page) => [list.path(page)],
-  actions: (page) => button("Declare an exchange …", () => declare(page), "main"),
+  actions: (page) => page.may("configure") && button("Declare an exchange …", () => declare(page), "main"),
   show: (page) => list.show(page),
 };
 
@@ -71,7 +71,9 @@ export const exchanges = {
 
 function unbind(page, vhost, each) {
   const kind = each.destination_type === "queue" ? "q" : "e";
-  const apiPath = path("bindings", vhost, "e", each.source, kind, each.destination, each.properties_key);
+  // A browser removes "." and ".." from a URL. The broker unescapes this key twice.
+  const key = each.properties_key.replaceAll(".", "%2E");
+  const apiPath = path("bindings", vhost, "e", each.source, kind, each.destination, key);
   confirm(`Remove the binding to ${each.destination} with routing key “${each.routing_key}”?`, "Remove", async () => {
     await call("DELETE", apiPath);
     page.refresh();
@@ -128,8 +130,9 @@ function bindingsOf(page, found, bindings) {
     name === "" ? "The default exchange routes to each queue by its name."
     : alternateOf(found) ? "Messages go to the alternate exchange."
     : "Messages published to this exchange are unroutable.";
+  const mayBind = (to) => name !== "" && page.may("read", vhost, name) && page.may("write", vhost, to);
   return [
-    h("div", { class: "bar section-head" }, h("h2", null, "Bindings"), name !== "" && button("Add binding …", () => bind(page, vhost, name))),
+    h("div", { class: "bar section-head" }, h("h2", null, "Bindings"), mayBind() && button("Add binding …", () => bind(page, vhost, name))),
     table({
       label: "Bindings",
       rows: bindings,
@@ -140,7 +143,7 @@ function bindingsOf(page, found, bindings) {
         { title: "Destination", cell: destination },
         { title: "Routing key", cell: (each) => routingKey(each.routing_key) },
         bindings.some((each) => pairs(each.arguments)) && { title: "Arguments", cell: (each) => pairs(each.arguments) },
-        name !== "" && { title: "", cell: (each) => button("Remove …", () => unbind(page, vhost, each), "small"), class: "actions" },
+        mayBind() && { title: "", cell: (each) => mayBind(each.destination) && button("Remove …", () => unbind(page, vhost, each), "small"), class: "actions" },
       ].filter(Boolean),
     }),
   ];
@@ -163,10 +166,10 @@ export const exchange = {
     if (!found) return null;
     const { vhost, name } = found;
     return [
-      button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
-      h("a", { class: "button", href: historyUrl(found) }, "Message history"),
+      page.may("write", vhost, name) && button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
+      page.may("read", vhost) && h("a", { class: "button", href: historyUrl(found) }, "Message history"),
       h("a", { class: "button", href: `#/try?${new URLSearchParams({ vhost, exchange: name })}` }, "Test routing"),
-      name !== "" && !name.startsWith("amq.") && button("Delete exchange …", () => remove(page, found, bindings), "danger"),
+      name !== "" && !name.startsWith("amq.") && page.may("configure", vhost, name) && button("Delete exchange …", () => remove(page, found, bindings), "danger"),
     ];
   },
   show(page) {

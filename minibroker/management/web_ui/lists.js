@@ -5,6 +5,9 @@ import { callout, emptyState, loading, nameText, searchBox, table } from "./comp
 
 const PAGE_SIZE = 100;
 
+// The filter is stored in the URL, so that the Back button restores it.
+const searchOf = (page) => page.query.get("filter") ?? "";
+
 // The column for lists that span virtual hosts. It is left out if all items are in "/".
 export const VHOST_COLUMN = {
   title: "Virtual host",
@@ -17,22 +20,36 @@ export class List {
   // `apiPath` is a paginated API path, `fields` lists the fields to request, and `noun` is the
   // singular name of an item. `hint` is shown if the list is empty. `hidden` is {applies(item), title}
   // for items that are only listed on request, or when they match the filter. A column with `when(items)`
-  // is shown only if that returns true.
-  constructor({ apiPath, fields, noun, sort, columns, key, stacked, hint, filterBy = "name", hidden }) {
-    Object.assign(this, { apiPath, fields, noun, sort, columns, key, stacked, hint, filterBy, hidden });
+  // is shown only if that returns true. The broker filters only by name; with `textsOf(item)`, the
+  // browser loads all items and searches these texts instead.
+  constructor({ apiPath, fields, noun, sort, columns, key, stacked, hint, filterBy = "name", textsOf, hidden }) {
+    Object.assign(this, { apiPath, fields, noun, sort, columns, key, stacked, hint, filterBy, textsOf, hidden });
   }
 
   path(page) {
-    const { search = "", sort = this.sort, reverse = false, number = 1 } = page.state;
-    const query = new URLSearchParams({ page: number, page_size: PAGE_SIZE, name: search, sort });
+    const { sort = this.sort, reverse = false, number = 1 } = page.state;
+    const search = searchOf(page);
+    const query = new URLSearchParams(search && this.textsOf ? { sort } : { page: number, page_size: PAGE_SIZE, name: search, sort });
     if (reverse) query.set("sort_reverse", "true");
     if (this.fields) query.set("columns", this.fields);
     return `${this.apiPath}?${query}`;
   }
 
-  show(page) {
+  // Returns the current page of items, in the format of a paginated response.
+  load(page) {
     const found = page.data(this.path(page));
-    const { search = "", sort = this.sort, reverse = false, number = 1 } = page.state;
+    if (!Array.isArray(found)) return found;
+    const search = searchOf(page).toLowerCase();
+    const items = found.filter((each) => this.textsOf(each).some((text) => typeof text === "string" && text.toLowerCase().includes(search)));
+    const pageCount = Math.ceil(items.length / PAGE_SIZE);
+    const number = (page.state.number = Math.min(page.state.number ?? 1, pageCount || 1));
+    return { items: items.slice((number - 1) * PAGE_SIZE, number * PAGE_SIZE), filtered_count: items.length, page_count: pageCount };
+  }
+
+  show(page) {
+    const found = this.load(page);
+    const { sort = this.sort, reverse = false, number = 1 } = page.state;
+    const search = searchOf(page);
     const by = (column) =>
       page.set({ sort: column, reverse: column === sort ? !reverse : column !== "name", number: 1 });
     const failed = page.failure(this.path(page));
@@ -43,7 +60,10 @@ export class List {
       label: `Filter ${this.noun}s by ${this.filterBy}`,
       placeholder: `Filter by ${this.filterBy}`,
       value: search,
-      changed: (text) => page.set({ search: text, number: 1 }),
+      changed(text) {
+        page.setQuery({ filter: text });
+        page.set({ number: 1 });
+      },
     });
     const { showAll = false } = page.state;
     const hidden = new Set(this.hidden && !search ? shown?.items.filter(this.hidden.applies) : []);

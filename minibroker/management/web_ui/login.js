@@ -10,25 +10,31 @@ const KEY = `minibroker-login${new URL(".", location.href).pathname.slice(0, -1)
 const LOGGED_OUT = ""; // stored instead of a login, so that a reload does not take one from another tab
 
 const encode = (name, password) => btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`)));
+const GUEST = encode("guest", "guest");
 
 export class Login {
   // `changed()` is called after a login or logout, also one from another tab.
   constructor(changed) {
     this.changed = changed;
     this.offers = null; // the logins that other tabs have offered, while this tab waits for one
+    this.isAutomatic = false; // whether the user is logged in without a password
+    this.isRevoked = false; // whether the broker has ended the last login
     this.tabs = new BroadcastChannel(KEY);
     this.tabs.onmessage = ({ data }) => this.receive(data);
-    useLogin(sessionStorage.getItem(KEY) || null);
   }
 
-  // Requests the login from the other tabs. No tab may answer, so the caller does not wait.
-  request() {
-    if (sessionStorage.getItem(KEY) === LOGGED_OUT) return;
+  // Finds the login for a page that has just loaded. `isOpen` allows the automatic login.
+  start(isOpen) {
+    const stored = sessionStorage.getItem(KEY);
+    if (stored !== null) return this.use(stored || null);
+    if (isOpen) return this.logInAutomatically();
+    this.use(null);
     this.offers = new Set();
-    this.tabs.postMessage({ type: "request" });
+    this.tabs.postMessage({ type: "request" }); // no tab may answer, so the form is shown meanwhile
   }
 
   receive({ type, login }) {
+    if (this.isAutomatic) return;
     if (type === "request" && currentLogin()) this.tabs.postMessage({ type: "offer", login: currentLogin() });
     if (type === "offer" && this.offers && !this.offers.has(login)) this.tryOffer(login);
     if (type === "logout") {
@@ -47,14 +53,21 @@ export class Login {
     if (this.offers) this.use(login);
   }
 
-  use(login) {
-    this.offers = null;
-    useLogin(login);
+  use(login, { isAutomatic = false, isRevoked = false } = {}) {
+    Object.assign(this, { offers: null, isAutomatic, isRevoked });
+    useLogin(login, () => this.revoke());
     this.changed();
   }
 
-  logInAsGuest() {
-    useLogin(encode("guest", "guest"));
+  logInAutomatically() {
+    sessionStorage.removeItem(KEY);
+    this.use(GUEST, { isAutomatic: true });
+  }
+
+  revoke() {
+    // After a reload, an automatic login must not silently replace the revoked one.
+    if (!this.isAutomatic) sessionStorage.setItem(KEY, LOGGED_OUT);
+    this.use(null, { isRevoked: true });
   }
 
   // Throws an `ApiError` if the broker rejects the login.
@@ -67,7 +80,7 @@ export class Login {
 
   logOut() {
     sessionStorage.setItem(KEY, LOGGED_OUT);
-    this.tabs.postMessage({ type: "logout" });
+    if (!this.isAutomatic) this.tabs.postMessage({ type: "logout" });
     this.use(null);
   }
 }

@@ -1,7 +1,7 @@
 // The entry point: routing between views, and their shared API responses, notices and login.
 
 import { ACCESS, hasAccess, hasTag, isTag, WHOAMI } from "./access.js";
-import { currentLogin, Watch } from "./api.js";
+import { currentLogin, NO_RESPONSE, Watch } from "./api.js";
 import { clientErrors } from "./client_errors.js";
 import { channels, connection, connections } from "./connections.js";
 import { definitions } from "./definitions.js";
@@ -10,8 +10,8 @@ import { exchange, exchanges } from "./exchanges.js";
 import { message, messages } from "./history.js";
 import { Login } from "./login.js";
 import { overview } from "./overview.js";
-import { callout, emptyState, form, loading, nameText } from "./components.js";
-import { brand, clearNavigation, closeMenu, drawNavigation, notify } from "./shell.js";
+import { button, callout, emptyState, form, loading, nameText } from "./components.js";
+import { brand, clearShell, closeDialogs, closeMenu, drawNavigation, notify } from "./shell.js";
 import { queue, queues } from "./queues.js";
 import { permissions, policies, users, vhosts } from "./admin.js";
 import { testing } from "./testing.js";
@@ -20,21 +20,22 @@ import { routingTest } from "./routing.js";
 // A view is {title(names, page), paths(names, page), show(page)}: `paths` lists the API responses that
 // `show` reads, and `show` returns null while they load. A view may also have a `description`, and
 // `badges(page)` and `actions(page)`, which are shown next to its title.
+// The navigation offers a view only to users with its `right`. Only administrators can open their views by a link.
 const VIEWS = {
   "": { all: overview, title: "Overview", icon: "overview" },
-  messages: { all: messages, one: message, title: "Messages", icon: "messages" },
+  messages: { all: messages, one: message, title: "Messages", icon: "messages", right: "read" },
   queues: { all: queues, one: queue, title: "Queues", icon: "queues" },
   exchanges: { all: exchanges, one: exchange, title: "Exchanges", icon: "exchanges" },
   try: { all: routingTest, title: "Test routing", icon: "routing" },
   connections: { all: connections, one: connection, title: "Connections", icon: "connections" },
   channels: { all: channels, title: "Channels", icon: "channels" },
   errors: { all: clientErrors, title: "Client errors", icon: "warn" },
-  test: { all: testing, title: "Clock and faults", icon: "clock" },
-  users: { all: users, title: "Users", icon: "users", group: "Administration" },
-  permissions: { all: permissions, title: "Permissions", icon: "permissions", group: "Administration" },
-  vhosts: { all: vhosts, title: "Virtual hosts", icon: "vhosts", group: "Administration" },
-  policies: { all: policies, title: "Policies", icon: "policies", group: "Administration" },
-  definitions: { all: definitions, title: "Definitions", icon: "definitions", group: "Administration" },
+  test: { all: testing, title: "Clock and faults", icon: "clock", right: "administrator" },
+  users: { all: users, title: "Users", icon: "users", group: "Administration", right: "administrator" },
+  permissions: { all: permissions, title: "Permissions", icon: "permissions", group: "Administration", right: "administrator" },
+  vhosts: { all: vhosts, title: "Virtual hosts", icon: "vhosts", group: "Administration", right: "administrator" },
+  policies: { all: policies, title: "Policies", icon: "policies", group: "Administration", right: "policymaker" },
+  definitions: { all: definitions, title: "Definitions", icon: "definitions", group: "Administration", right: "administrator" },
 };
 
 const main = document.getElementById("main");
@@ -42,7 +43,7 @@ const main = document.getElementById("main");
 let about = null; // the content of page/about.json, once it has loaded
 let state = "connecting";
 let page;
-let loginError; // the reason why the broker rejected the login
+let lostReason; // the error response that has interrupted the updates, if any
 let drawScheduled = false; // whether a redraw is already scheduled
 
 function decodeName(text) {
@@ -56,7 +57,7 @@ function decodeName(text) {
 // The context that is passed to a view: its URL, its state and the API responses.
 class Page {
   constructor() {
-    this.key = location.hash;
+    this.key = Symbol(); // so that no element, and no typed text, is passed on to the next page
     const [, route, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash);
     const [kind, ...names] = route.split("/").map(decodeName);
     this.kind = Object.hasOwn(VIEWS, kind) ? kind : "";
@@ -81,8 +82,7 @@ class Page {
   }
 
   failure(path) {
-    const found = watch.cached(path);
-    return found && found.status !== 200 ? (found.body?.reason ?? `HTTP status ${found.status}`) : null;
+    return watch.cached(path)?.error?.message ?? null;
   }
 
   missing(path, text) {
@@ -135,32 +135,35 @@ function draw() {
   // Not `requestAnimationFrame`: it is paused in background tabs.
   setTimeout(() => {
     drawScheduled = false;
-    if (about === null) return; // `start` is loading it, also after a login or logout, and then draws
+    if (about === null) return;
     document.body.classList.toggle("login", state === "login");
     if (state === "login") return drawLogin();
-    watch.watch([...new Set([WHOAMI, ACCESS, ...page.view.paths(page.names, page)])]);
+    watch.watch([...new Set([WHOAMI, ACCESS, ...(isForbidden() ? [] : page.view.paths(page.names, page))])]);
     drawNavigation({
-      views: Object.entries(VIEWS).filter(([kind]) => kind !== "test" || about.test),
+      views: Object.entries(VIEWS).filter(([kind, { right }]) => (kind !== "test" || about.test) && (!right || page.may(right))),
       current: page.kind,
       state,
       brokerTitle: brokerTitle(),
       version: about.version,
-      onLogOut: !about.open && (() => login.logOut()),
+      user: page.data(WHOAMI)?.name,
+      logOut: !about.proxy && { text: login.isAutomatic ? "Switch user" : "Log out", act: () => login.logOut() },
     });
     drawView();
   }, 0);
 }
 
+const isForbidden = () => VIEWS[page.kind].right === "administrator" && page.data(WHOAMI) && !page.may("administrator");
+
 function drawView() {
   const { view, kind, key } = page;
-  const isReady = watch.cached(ACCESS) !== undefined; // a view may call `page.may`
-  const content = isReady ? view.show(page) : null;
+  const isReady = watch.cached(ACCESS) !== undefined && !isForbidden(); // a view may call `page.may`
+  const content = isReady ? view.show(page) : isForbidden() ? emptyState("This view requires a user with the administrator tag.") : null;
   const title = view.title(page.names, page);
   const actions = isReady && view.actions?.(page);
   document.title = [brokerTitle(), title, "MiniBroker"].filter(Boolean).join(" · ");
   show(
     main,
-    state === "lost" && h("div", { key: "lost", role: "alert" }, callout("bad", "Cannot reach the broker. Reconnecting …")),
+    state === "lost" && h("div", { key: "lost", role: "alert" }, callout("bad", "Cannot reach the broker. Reconnecting …", lostReason && h("div", null, lostReason))),
     h(
       "div",
       { key, class: state === "lost" && "stale" },
@@ -178,52 +181,67 @@ function drawView() {
 }
 
 function drawLogin() {
-  watch.watch([]);
-  clearNavigation();
   document.title = "Log in · MiniBroker";
   const isNew = main.firstChild?.key !== "login";
   const fields = [
     { name: "name", title: "User", required: true, autocomplete: "username" },
     { name: "password", title: "Password", kind: "password", autocomplete: "current-password" },
   ];
-  const content = [
-    h("h1", null, "Log in"),
-    form({ key: "form", fields, action: "Log in", act: ({ name, password }) => login.logIn(name, password) }),
-    loginError && h("p", { class: "muted" }, loginError),
-  ];
-  show(main, h("div", { key: "login" }, brand(), h("div", { class: "card" }, content)));
-  if (isNew) main.querySelector("input").focus();
+  const automatic = about.open && button(about.proxy ? "Try again" : "Continue as guest", () => login.logInAutomatically());
+  const act = ({ name, password }) => {
+    login.isRevoked = false; // the outcome of this attempt replaces the explanation
+    draw();
+    return login.logIn(name, password);
+  };
+  const content = about.proxy
+    ? [h("p", null, "The broker rejected the login. Run ", h("code", null, "minibroker page"), " with a valid user name and password in its URL."), automatic]
+    : [
+        login.isRevoked && h("p", { key: "revoked", class: "muted" }, "Your login is no longer valid. Log in again."),
+        form({ key: "form", fields, action: "Log in", act }),
+        automatic && h("div", { class: "bar automatic" }, automatic),
+      ];
+  show(main, h("div", { key: "login" }, brand(), h("div", { class: "card" }, h("h1", null, "Log in"), content)));
+  if (isNew) main.querySelector("input, button").focus();
 }
 
-const login = new Login(start);
-
-const watch = new Watch(draw, (changed, reason) => {
-  if (changed === state) return;
-  state = changed;
-  loginError = reason;
-  draw();
-});
-
-async function start({ isNewPage = false } = {}) {
-  about = null;
+// Discards everything that the previous user has loaded. `useLogin` has disowned the pending requests.
+function onLoginChanged() {
   watch.watch([]);
-  try {
-    about = await (await fetch("page/about.json", { cache: "no-store" })).json();
-  } catch {
-    setTimeout(start, 1000, { isNewPage });
-    return;
-  }
-  // The broker has the well-known default password and is reachable only from this machine.
-  if (about.open && !currentLogin()) login.logInAsGuest();
-  if (isNewPage && !currentLogin()) login.request();
+  clearShell();
+  show(main);
+  page = new Page();
   state = currentLogin() ? "connecting" : "login";
+  if (state === "login") loadAbout().then(draw); // the automatic login may have become possible, or impossible
   draw();
+}
+
+function onConnectionChanged(changed, reason) {
+  if (changed === "live" && state === "lost") {
+    for (const error of document.querySelectorAll("form .error")) if (error.textContent === NO_RESPONSE) show(error);
+  }
+  if (changed === state && reason === lostReason) return;
+  [state, lostReason] = [changed, reason];
+  draw();
+}
+
+const login = new Login(onLoginChanged);
+const watch = new Watch(draw, onConnectionChanged);
+
+async function loadAbout() {
+  for (;;) {
+    try {
+      about = await (await fetch("page/about.json", { cache: "no-store" })).json();
+      return;
+    } catch {
+      await new Promise((resolve) => setTimeout(resolve, 1000));
+    }
+  }
 }
 
 window.addEventListener("hashchange", () => {
   page = new Page();
   closeMenu();
-  document.querySelector("dialog[open]")?.close(); // it belongs to the previous view
+  closeDialogs(); // they belong to the previous view
   draw();
   main.focus({ preventScroll: true });
   window.scrollTo(0, 0);
@@ -243,5 +261,6 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-page = new Page();
-start({ isNewPage: true });
+await loadAbout();
+// `open`: the broker has the well-known default password and is reachable only from this machine.
+login.start(about.open);

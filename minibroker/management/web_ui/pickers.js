@@ -1,13 +1,13 @@
 // Form fields that list the broker's users and virtual hosts. Each call requests the names again.
 
-import { call } from "./api.js";
+import { getWhenReachable } from "./api.js";
 import { notify } from "./shell.js";
 
 // Returns the names at an API path. `given` comes from a link, and is listed even if it does not exist.
 async function namesAt(apiPath, given) {
   let names = [];
   try {
-    names = (await call("GET", `${apiPath}?columns=name&sort=name`)).map((each) => each.name);
+    names = (await getWhenReachable(`${apiPath}?columns=name&sort=name`)).map((each) => each.name);
   } catch (error) {
     notify(`Cannot list the ${apiPath}: ${error.message}`, "bad");
   }

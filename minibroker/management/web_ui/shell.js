@@ -17,7 +17,8 @@ export function brand() {
 }
 
 // `views` is a list of [kind, {title, icon, group}]. The views of a group are adjacent.
-export function drawNavigation({ views, current, state, brokerTitle, version, onLogOut }) {
+// `logOut` is {text, act}, unless the login is fixed.
+export function drawNavigation({ views, current, state, brokerTitle, version, user, logOut }) {
   const link = ([kind, view], index) => [
     view.group && view.group !== views[index - 1][1].group && h("div", { class: "group" }, view.group),
     h("a", { href: `#/${kind}`, "aria-current": kind === current && "page", onclick: closeMenu }, icon(view.icon), view.title),
@@ -33,13 +34,26 @@ export function drawNavigation({ views, current, state, brokerTitle, version, on
       "div",
       { id: "menu" },
       h("nav", { "aria-label": "Views" }, views.map(link)),
-      h("div", { class: "account" }, h("span", { class: "truncate" }, `Version ${version}`), onLogOut && button("Log out", onLogOut, "small")),
+      h(
+        "div",
+        { class: "account" },
+        h("span", { id: "user", class: "truncate", title: user && `Logged in as ${user}` }, user && [icon("users"), " ", user]),
+        logOut && button(logOut.text, logOut.act, "small"),
+        h("span", { class: "version" }, `Version ${version}`),
+      ),
     ),
   );
 }
 
-export function clearNavigation() {
+export function closeDialogs() {
+  for (const dialog of document.querySelectorAll("dialog[open]")) dialog.close();
+}
+
+export function clearShell() {
+  closeMenu();
+  closeDialogs();
   show(head);
+  show(notices);
 }
 
 function setMenuOpen(isOpen) {

@@ -16,9 +16,13 @@ async function enable(page, vhost) {
     const success = enabled > 0 && `Task events are on in ${count(enabled, "worker")}, for tasks from now on. ${PERMANENT}`;
     page.notify([success, ...errors].filter(Boolean).join(" "), errors.length === 0 ? "info" : enabled > 0 ? "warn" : "bad");
   } catch (error) {
-    page.notify(`Cannot turn task events on: ${error.message}.`, "bad");
+    page.notify(`Cannot turn task events on: ${error.message}`, "bad");
   }
   page.set({ enabling: null });
 }
 
-export const enableButton = (page, vhost) => button(page.state.enabling === vhost ? "Waiting for workers …" : "Turn on task events", () => enable(page, vhost), "small");
+export function enableButton(page, vhost) {
+  // The broker publishes the command as the user, and declares a queue for the replies.
+  if (!["configure", "write", "read"].every((access) => page.may(access, vhost))) return null;
+  return button(page.state.enabling === vhost ? "Waiting for workers …" : "Turn on task events", () => enable(page, vhost), "small");
+}

@@ -96,3 +96,41 @@ def test_a_message_links_to_the_routing_test_with_its_headers(open_page, url, br
     page.get_by_role("link", name="Test the routing").click()
     expect(page.get_by_text("The message would be routed to jobs.")).to_be_visible()
     expect(page.get_by_label("Routing key")).to_have_value("k#1")
+
+
+def test_a_form_shows_errors_as_plain_text_and_recovers_after_an_outage(open_page, url, broker):
+    broker.add_vhost("shop")
+    page = open_page(f"{url}/#/exchanges")
+    expect(page.get_by_role("table")).to_be_visible()
+    page.route("**/api/**", lambda route: route.abort())
+    page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # ends the event stream
+    expect(page.locator("#state")).to_have_text("Offline")
+    page.get_by_role("button", name="Declare an exchange").click()
+    dialog = page.get_by_role("dialog")
+    error, submit = dialog.get_by_role("alert"), dialog.get_by_role("button", name="Declare")
+    dialog.get_by_label("Name").fill("events")
+    submit.click()
+    expect(error).to_have_text("The broker did not respond.")
+
+    page.unroute("**/api/**")
+    expect(dialog.get_by_label("Virtual host").locator("option")).to_have_text(["/", "shop"])
+    expect(error).to_be_hidden()
+    expect(page.locator("#notices")).to_be_empty()
+    dialog.get_by_label("Arguments").fill("alternate-exchange = 5")
+    submit.click()
+    expect(error).to_contain_text("the value cannot be a number")
+
+    texts = {
+        "540 NOT_IMPLEMENTED - streams cannot be purged": "streams cannot be purged",
+        "invalid expiration '-1': {value_negative,-1}": (
+            "invalid expiration '-1': the value cannot be negative"
+        ),
+        "[{key_missing,read},{key_missing,write}]": "Missing fields: read, write",
+        "vhost_not_found": "The vhost does not exist.",
+        "": "The broker could not handle the request (HTTP status 400).",
+    }
+    translate = """async (reasons) => {
+        const { reasonText } = await import("./page/reasons.js");
+        return reasons.map((reason) => reasonText(400, { reason }));
+    }"""
+    assert page.evaluate(translate, list(texts)) == list(texts.values())

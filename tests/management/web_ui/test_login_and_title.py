@@ -105,6 +105,9 @@ def test_a_tab_that_has_logged_out_does_not_request_a_login(open_page, url, ada)
 
 def test_a_stale_login_of_another_tab_is_ignored(open_page, url, broker, ada):
     stale = log_in(open_page(url))
+    stale.route("**/api/live?*", lambda route: route.abort())  # or it would notice the change
+    stale.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+    expect(stale.locator("#state")).to_have_text("Offline")
     broker.add_user("ada", "administrator", password="changed")
     tab = stale.context.new_page()
     with tab.expect_response(lambda it: it.url.endswith("/whoami") and it.status == 401):
