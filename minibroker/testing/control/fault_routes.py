@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from secrets import token_hex
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 from ..faults import Fault, FaultRecord
 from ..faults.trigger import checked_kind
@@ -15,6 +17,9 @@ from .target import Target
 TRIGGER_FIELDS = ("at", "number", "every", "times", "chance")
 FILTER_FIELDS = ("exchange", "queue", "routing_key", "connection", "vhost")
 ACTION_FIELDS = ("do", "code", "text", "duration", "keep", "seed")
+
+_ids: WeakKeyDictionary[Fault, str] = WeakKeyDictionary()
+"""The IDs are random, so that one from a previous process does not name another fault."""
 
 
 # -- Actions
@@ -91,14 +96,13 @@ def _add(target: Target, request: Request) -> object:
             if request.boolean("optional"):
                 fault.optional()
         except BaseException:
-            faults.at[fault.trigger.kind].remove(fault)
-            fault.optional()
+            _remove(target, fault)
             raise
         return _fault_view(fault)
 
 
 def _new_fault(target: Target, request: Request) -> Fault:
-    faults, filters = target.broker.faults, _filters(request)
+    faults, filters = target.broker.faults, _filters(target, request)
     kind = checked_kind(request.string("at"))
     if request.has("chance"):
         return faults.randomly(
@@ -108,10 +112,13 @@ def _new_fault(target: Target, request: Request) -> Fault:
     return faults.after(**number, every=request.boolean("every"), **filters)
 
 
-def _filters(request: Request) -> dict[str, Any]:
+def _filters(target: Target, request: Request) -> dict[str, Any]:
     filters = request.strings(*FILTER_FIELDS)
     if filters.get("connection", "").isdigit():
         filters["connection"] = f"connection {filters['connection']}"
+    for each in target.broker.connections():
+        if each._address == filters.get("connection"):  # its name in the management API
+            filters["connection"] = each
     return filters
 
 
@@ -121,7 +128,7 @@ def _run_now(target: Target, request: Request) -> object:
         raise HttpError(400, f"field 'do' must be a single action, got {request.fields['do']!r}")
     faults = target.broker.faults
     with faults.lock:
-        before, now = faults.count, faults.now(**_filters(request))
+        before, now = faults.count, faults.now(**_filters(target, request))
         if name == "close_connection":
             now.close_connection(request.integer("code", 320), request.string("text", ""))
         else:
@@ -163,6 +170,22 @@ def _clear(target: Target, request: Request) -> object:
     return _faults(target, request)
 
 
+def _cancel(target: Target, request: Request) -> object:
+    faults = target.broker.faults
+    with faults.lock:
+        waiting = (each for of_kind in faults.at.values() for each in of_kind)
+        fault = next((each for each in waiting if _ids.get(each) == request.name), None)
+        if fault is None:
+            raise HttpError(404, "the fault is not pending: it has fired or has been removed")
+        _remove(target, fault)
+    return _faults(target, request)
+
+
+def _remove(target: Target, fault: Fault) -> None:
+    target.broker.faults.at[fault.trigger.kind].remove(fault)
+    fault.optional()
+
+
 def _faults(target: Target, _: Request) -> object:
     faults = target.broker.faults
     with faults.lock:
@@ -178,6 +201,7 @@ def _faults(target: Target, _: Request) -> object:
 def _fault_view(fault: Fault) -> dict[str, object]:
     trigger = fault.trigger
     return {
+        "id": _ids.setdefault(fault, token_hex(4)),
         "at": trigger.kind,
         "number": trigger.first,
         "seen": trigger.seen,
@@ -254,6 +278,7 @@ FAULT_ROUTES = (
     ),
     Route("GET", "/faults", _faults, "list the pending faults and the faults that have fired"),
     Route("DELETE", "/faults", _clear, "remove all faults and clear their history"),
+    Route("DELETE", "/faults/{name}", _cancel, "remove the pending fault with this `id`"),
     Route(
         "POST",
         "/kill",

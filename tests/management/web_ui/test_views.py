@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
+import pika
 import pytest
 
 from ...support.servers.serve import MiniBrokerServer
@@ -16,6 +18,15 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 expect: Any = pytest.importorskip("playwright.sync_api").expect
+
+
+@contextmanager
+def connect(url: str, name: str) -> Iterator[None]:
+    """Open a named connection, which the test may close on the broker's side."""
+    parameters = pika.URLParameters(url)
+    parameters.client_properties = {"connection_name": name}
+    with suppress(pika.exceptions.AMQPConnectionError), pika.BlockingConnection(parameters):
+        yield
 
 
 def test_the_routing_test_shows_destinations_and_reasons(
@@ -118,14 +129,35 @@ def test_a_connection_is_closed_from_its_detail_view(
     assert connection.closed
 
 
-def test_a_connection_is_closed_from_the_list_without_an_error(open_page, url, broker):
-    connection = broker.connect()
-    page = open_page(f"{url}/#/connections")
-    page.locator("tbody").get_by_role("button", name="Close").click()
-    page.get_by_role("dialog").get_by_role("button", name="Close").click()
-    expect(page.get_by_role("dialog")).to_be_hidden()
-    expect(page.get_by_text("No connections.")).to_be_visible()
-    assert connection.closed
+def test_a_connection_is_found_by_its_name_and_closed_from_the_list(open_page, url, broker):
+    with broker.listen() as server, connect(server.url, "Billing"), connect(server.url, "mail"):
+        page = open_page(f"{url}/#/connections")
+        page.get_by_role("searchbox").fill("bill")
+        expect(page.locator("tbody a")).to_have_text(["Billing"])
+        page.get_by_role("link", name="Billing").click()
+        expect(page.get_by_role("heading", name="Billing")).to_be_visible()
+        page.go_back()
+        expect(page.get_by_role("searchbox")).to_have_value("bill")
+        page.locator("tbody").get_by_role("button", name="Close").click()
+        expect(page.get_by_role("dialog")).to_contain_text("Close connection Billing (127.0.0.1:")
+        page.get_by_role("dialog").get_by_role("button", name="Close").click()
+        expect(page.get_by_role("dialog")).to_be_hidden()
+        expect(page.get_by_text("No connections match")).to_be_visible()
+        page.get_by_role("link", name="Connections").click()
+        expect(page.get_by_role("searchbox")).to_have_value("")
+        expect(page.locator("tbody a")).to_have_text(["mail"])
+
+
+def test_dots_in_a_url_never_address_another_binding(open_page, url, channel, broker):
+    for queue, key in (("jobs", "."), ("jobs", ".."), ("..", "z")):
+        channel.declare_queue(queue)
+        channel.bind_queue(queue, "amq.direct", key)
+    page = open_page(f"{url}/#/exchanges/%2F/amq.direct")
+    for left in (2, 1, 1):
+        page.get_by_role("button", name="Remove").last.click()
+        page.get_by_role("dialog").get_by_role("button", name="Remove").click()
+        expect(page.locator("tbody tr")).to_have_count(left)
+    expect(page.get_by_role("alert")).to_contain_text("A browser cannot send the names")
 
 
 def test_adding_a_user_does_not_replace_an_existing_one(open_page, url, broker):
@@ -169,18 +201,30 @@ def test_a_malformed_address_shows_a_view(open_page, url):
 
 
 @pytest.fixture
-def control_ui_url(third_party_server: None, tmp_path: Path) -> Iterator[str]:
-    """Run `minibroker serve --test`, and yield the URL of its web UI."""
+def server(third_party_server: None, tmp_path: Path) -> Iterator[MiniBrokerServer]:
     with MiniBrokerServer(tmp_path, "--test", "--management", "0") as server:
-        yield server.management_url
+        yield server
 
 
-def test_the_clock_of_a_test_broker_can_be_advanced(
-    open_page: Callable[..., Any], control_ui_url: str
+def test_a_test_broker_has_a_clock_and_faults(
+    open_page: Callable[..., Any], server: MiniBrokerServer
 ) -> None:
-    page = open_page(f"{control_ui_url}/#/test")
+    page = open_page(f"{server.management_url}/#/test")
     expect(page.get_by_text("2026-01-01T00:00:00")).to_be_visible()
     page.get_by_role("button", name="+ 1h").click()
     expect(page.get_by_text("2026-01-01T01:00:00")).to_be_visible()
-    page.get_by_role("button", name="Nack the next publish").click()
-    expect(page.get_by_role("cell", name="publish")).to_be_visible()
+
+    pending = page.get_by_role("table", name="Pending faults").locator("tbody tr")
+    page.get_by_role("button", name="Nack the next publish").dblclick()
+    page.get_by_role("button", name="Lose the next ack").click()
+    expect(pending).to_contain_text(["nack", "lose_ack"])
+    expect(pending).to_have_count(2)
+    pending.first.get_by_role("button", name="Cancel").click()
+    expect(pending).to_have_count(1)
+    expect(pending).to_contain_text("lose_ack")
+
+    with connect(server.url, "billing"), connect(server.url, "mail"):
+        connections = page.get_by_role("table", name="Connection faults")
+        expect(connections.get_by_role("link")).to_have_text(["billing", "mail"])
+        connections.get_by_role("row", name="billing").get_by_role("button", name="Abort").click()
+        expect(connections.get_by_role("link")).to_have_text(["mail"])

@@ -37,6 +37,7 @@ def test_a_connection_is_closed_after_the_third_publish(api: ControlClient, chan
     created = api.post(
         "/faults", at="publish", number=3, queue="q", do="close_connection", text="no"
     )
+    assert created.pop("id")
     assert created == {
         "at": "publish", "number": 3, "seen": 0, "left": 1, "do": ["close_connection(320)"],
     }  # fmt: skip
