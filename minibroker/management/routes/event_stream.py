@@ -70,7 +70,8 @@ async def _events(
     loop = asyncio.get_running_loop()
     sent: dict[str, bytes] = {}
     sent_at = loop.time()
-    follows_history = all(path.startswith("history") for path in wanted)
+    shown = [path for path in wanted if not path.startswith("whoami")]  # every view adds these
+    follows_history = shown and all(path.startswith("history") for path in shown)
     idle_factor = HISTORY_IDLE_FACTOR if follows_history else IDLE_FACTOR
     while not is_closing():
         begun = loop.time()
