@@ -1,6 +1,7 @@
 // Components shared by the views: names, badges, tables, forms, dialogs and confirmation prompts.
 // A `kind` of badge, callout or notice is "ok", "info", "warn" or "bad".
 
+import { getWhenReachable } from "./api.js";
 import { count, h, rate, show } from "./dom.js";
 import { icon } from "./icons.js";
 import { parseJson, stringifyJson } from "./json.js";
@@ -60,9 +61,13 @@ export function callout(kind, ...content) {
   return h("div", { class: `callout ${kind}` }, icon(kind), h("div", null, content));
 }
 
+export function itemList(items) {
+  return h("ul", { class: "items" }, items.map((item) => h("li", null, item)));
+}
+
 // A warning with a list of texts, or false if there are none.
 export function warningList(title, texts) {
-  return texts?.length > 0 && callout("warn", h("strong", null, title), h("ul", { class: "items" }, texts.map((text) => h("li", null, text))));
+  return texts?.length > 0 && callout("warn", h("strong", null, title), itemList(texts));
 }
 
 export function emptyState(title, text, ...actions) {
@@ -225,14 +230,50 @@ function values(form, fields) {
   return found;
 }
 
+function showError(box, error) {
+  const text = h("span", null, error.message);
+  box.replaceChildren(text);
+  box.scrollIntoView({ block: "nearest" });
+  const remove = () => text.remove();
+  if (error.isUnreachable) getWhenReachable("whoami").then(remove, remove);
+}
+
+// Shows a review in a form, or removes it if `content` is empty.
+function showReview(element, content, buttonText) {
+  const [box, submit] = element.querySelectorAll(".review, [type=submit]");
+  box.replaceChildren(content || "");
+  box.hidden = !content;
+  box.scrollIntoView({ block: "nearest" });
+  submit.textContent = buttonText;
+}
+
+// Returns whether a form already shows this review, or there is nothing to review.
+function isReviewed(element, content) {
+  const shown = element.querySelector(".review").firstElementChild;
+  return !content || (shown !== null && (shown.key ?? shown.textContent) === (content.key ?? content.textContent));
+}
+
 // An inline form. `act(values)` may be async; if it throws, the error is shown above the buttons.
-export function form({ fields, action, act, danger, key, extra }) {
+//
+// `review(values)` runs before `act`, and may return an element with the consequences. The form shows it, and acts
+// only if the next submission has the same review. Reviews are compared by their `key`, or else by their text.
+// `reviewed` is a review to show from the start.
+export function form({ fields, action, act, review, reviewed, danger, key, extra }) {
+  async function reviewAndAct(element) {
+    const found = values(element, fields);
+    const content = await review(found);
+    const isCurrent = element.isConnected && JSON.stringify(found) === JSON.stringify(values(element, fields));
+    if (!isCurrent) return; // the form was closed or edited in the meantime
+    if (isReviewed(element, content)) await act(found);
+    else showReview(element, content, "Confirm");
+  }
   return h(
     "form",
     {
       class: "fields",
       key,
       preserveChildren: true,
+      oninput: review && ((event) => showReview(event.currentTarget, null, action)),
       onsubmit: async (event) => {
         event.preventDefault();
         const element = event.currentTarget; // may be the element from an earlier render
@@ -241,16 +282,16 @@ export function form({ fields, action, act, danger, key, extra }) {
         submit.ariaDisabled = "true"; // unlike `disabled`, this keeps the focus
         show(errorBox);
         try {
-          await act(values(element, fields));
+          await (review ? reviewAndAct(element) : act(values(element, fields)));
         } catch (error) {
-          show(errorBox, error.message);
-          errorBox.scrollIntoView({ block: "nearest" });
+          showError(errorBox, error);
         } finally {
           submit.ariaDisabled = null;
         }
       },
     },
     fields.map(field),
+    review && h("div", { class: "review", "aria-live": "polite", hidden: !reviewed }, reviewed),
     h("p", { class: "error", role: "alert" }),
     h("div", { class: "bar form-actions" }, extra, h("button", { type: "submit", class: classes("main", danger && "danger"), onclick: ignoreRepeat }, action)),
   );

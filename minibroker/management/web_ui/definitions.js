@@ -2,12 +2,16 @@
 
 import { call } from "./api.js";
 import { count, h } from "./dom.js";
-import { button, card, dialogForm, warningList } from "./components.js";
+import { actionButton, callout, card, dialogForm, itemList, warningList } from "./components.js";
 import { icon } from "./icons.js";
 import { stringifyJson } from "./json.js";
+import { preview } from "./previews.js";
 
 const LISTS = ["vhosts", "users", "permissions", "topic_permissions", "exchanges", "queues", "bindings", "policies", "parameters", "global_parameters"];
 const REPORT = "?changes=true";
+const NO_PREVIEW =
+  "RabbitMQ cannot preview an import. Users, permissions, policies and parameters with the same names are overwritten, " +
+  "and a policy with a length limit may drop messages immediately.";
 
 async function download() {
   const found = await call("GET", "definitions", undefined, { exact: true });
@@ -21,15 +25,32 @@ async function download() {
 function report(changes) {
   const list = (name) =>
     changes[name].length > 0 &&
-    h("details", null, h("summary", null, `${count(changes[name].length, "item")} ${name}`), h("ul", { class: "items" }, changes[name].map((text) => h("li", null, text))));
+    h("details", null, h("summary", null, `${count(changes[name].length, "item")} ${name}`), itemList(changes[name]));
   const lists = ["created", "changed", "removed"].map(list).filter(Boolean);
   return h(
     "div",
     { class: "import-report" },
+    warningList("Removes messages", changes.losses),
     warningList("Left out", changes.left_out),
     warningList("Stored, but without effect", changes.inactive),
     lists.length > 0 ? lists : h("p", { class: "muted" }, "No changes."),
   );
+}
+
+// Lists what an import would overwrite, remove and skip. Throws an error if the file must not be imported.
+async function reviewImport(file) {
+  const changes = await preview("POST", "definitions-preview", file);
+  if (!changes) return callout("warn", NO_PREVIEW);
+  if (changes.removes_last_administrator) throw new Error("it would leave no administrator who can log in.");
+  const { losses = [], changed, left_out: leftOut, inactive } = changes;
+  const lists = [
+    warningList("Messages will be removed", losses),
+    warningList("Will be overwritten", changed),
+    warningList("Will be left out", leftOut),
+    warningList("Will be stored, but without effect", inactive),
+  ];
+  // The key omits the message counts, which change all the time in a busy queue.
+  return lists.some(Boolean) && h("div", { key: JSON.stringify([losses.length, changed, leftOut]) }, lists);
 }
 
 function describeList(name, items) {
@@ -54,19 +75,25 @@ async function importFile(page, file) {
     page.notify(`${file.name} contains no definitions.`, "warn");
     return;
   }
-  // RabbitMQ has no dry run. Any other error is shown when the import itself fails.
-  const preview = await call("POST", `definitions-preview${REPORT}`, file).catch(() => null);
+  let reviewed;
+  try {
+    reviewed = await reviewImport(file);
+  } catch (error) {
+    page.notify(`Cannot import ${file.name}: ${error.message}`, "bad");
+    return;
+  }
   dialogForm({
     title: `Import ${file.name}?`,
     text: `The file contains ${parts.join(", ")}.`,
-    details: preview && [warningList("Will be left out", preview.left_out), warningList("Will be stored, but without effect", preview.inactive)],
-    wide: preview?.inactive?.length > 0,
+    reviewed,
+    review: () => reviewImport(file),
+    wide: Boolean(reviewed),
     fields: [],
     action: "Import",
     async act() {
       const changes = await call("POST", `definitions${REPORT}`, file); // null from RabbitMQ
       page.set({ result: changes && { name: file.name, changes } });
-      const warnings = (changes?.left_out.length ?? 0) + (changes?.inactive?.length ?? 0);
+      const warnings = [changes?.losses, changes?.left_out, changes?.inactive].flatMap((each) => each ?? []).length;
       if (warnings) page.notify(`Imported ${file.name}, with ${count(warnings, "warning")}.`, "warn");
       else page.notify(`Imported ${file.name}.`, "ok");
     },
@@ -100,18 +127,17 @@ export const definitions = {
   paths: () => ["whoami"],
   show(page) {
     const { result } = page.state;
-    const save = () => download().catch((error) => page.notify(error.message, "bad"));
     const cards = h(
       "div",
       { class: "columns top" },
       card(
         "Export",
         h("p", { class: "muted" }, "The file includes password hashes, but no messages."),
-        h("div", { class: "bar" }, button([icon("download"), "Download definitions"], save, "main")),
+        h("div", { class: "bar" }, actionButton(page, [icon("download"), "Download definitions"], download, "main")),
       ),
       card(
         "Import",
-        h("p", { class: "muted" }, "An import deletes nothing, and does not modify existing queues or exchanges."),
+        h("p", { class: "muted" }, "An import overwrites users, permissions and policies with the same names, but not queues or exchanges. You confirm it first."),
         dropZone(page),
       ),
     );

@@ -47,17 +47,18 @@ function hop(each, vhost) {
 function outcome(found, vhost) {
   if (found.refused) return callout("bad", `The message would be rejected: ${found.refused}`);
   if (found.unroutable) return callout("bad", "The message is unroutable: it would be dropped, or returned if it is mandatory.");
-  return callout(
-    "ok",
+  const link = (queue) => nameLink(queue.name, viewUrl("queues", vhost, queue.name));
+  const { accepting = [], refusing = [] } = Object.groupBy(found.queues, (each) => (each.takes ? "accepting" : "refusing"));
+  const failures = refusing.map((each) => callout("bad", "Queue ", link(each), ` would not accept the message: it ${each.notes.join("; ")}.`));
+  if (refusing.length > 0 && accepting.length === 0) return failures;
+  const success = callout(
+    refusing.length > 0 ? "info" : "ok",
     "The message would be routed to ",
-    found.queues.map((each, number) => [
-      number > 0 && ", ",
-      nameLink(each.name, viewUrl("queues", vhost, each.name)),
-      each.notes.length > 0 && ` (${each.notes.join("; ")})`,
-    ]),
+    accepting.map((each, number) => [number > 0 && ", ", link(each), each.notes.length > 0 && ` (${each.notes.join("; ")})`]),
     found.held.length > 0 && ` after a delay of ${found.held[0].milliseconds} ms`,
     ".",
   );
+  return [failures, success];
 }
 
 async function explain(page, { vhost, exchange, routing_key: key, headers }) {
@@ -88,7 +89,11 @@ export const routingTest = {
   paths: () => ["whoami"],
   show(page) {
     const given = { vhost: "/", exchange: "", routing_key: "", headers: "", ...Object.fromEntries(page.query) };
-    if (page.query.has("routing_key")) page.state.initialTest ??= explain(page, given);
+    if (page.query.has("routing_key") || page.query.has("run")) page.state.test ??= explain(page, given);
+    const act = (values) => {
+      page.setQuery({ ...values, run: "1" }); // so that Back returns to this test
+      return (page.state.test = explain(page, values));
+    };
     page.state.vhostField ??= vhostField(page.query.get("vhost"));
     const fields = [
       { name: "exchange", title: "Exchange", value: given.exchange, hint: "Leave empty for the default exchange", half: true },
@@ -99,7 +104,7 @@ export const routingTest = {
     return h(
       "div",
       { class: "columns top" },
-      card(null, form({ key: "try", fields, action: "Show routing", act: (values) => explain(page, values) })),
+      card(null, form({ key: "try", fields, action: "Show routing", act })),
       h("div", { "aria-live": "polite" }, result(page.state)),
     );
   },
