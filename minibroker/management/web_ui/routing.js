@@ -49,11 +49,13 @@ function outcome(found, vhost) {
   if (found.unroutable) return callout("bad", "The message is unroutable: it would be dropped, or returned if it is mandatory.");
   const link = (queue) => nameLink(queue.name, viewUrl("queues", vhost, queue.name));
   const { accepting = [], refusing = [] } = Object.groupBy(found.queues, (each) => (each.takes ? "accepting" : "refusing"));
+  accepting.push(...found.later.map((name) => ({ name, notes: [] }))); // the queues behind a delayed exchange
   const failures = refusing.map((each) => callout("bad", "Queue ", link(each), ` would not accept the message: it ${each.notes.join("; ")}.`));
   if (refusing.length > 0 && accepting.length === 0) return failures;
   const success = callout(
-    refusing.length > 0 ? "info" : "ok",
+    refusing.length > 0 || accepting.length === 0 ? "info" : "ok",
     "The message would be routed to ",
+    accepting.length === 0 && "no queue",
     accepting.map((each, number) => [number > 0 && ", ", link(each), each.notes.length > 0 && ` (${each.notes.join("; ")})`]),
     found.held.length > 0 && ` after a delay of ${found.held[0].milliseconds} ms`,
     ".",

@@ -160,9 +160,11 @@ def test_the_queue_form_points_out_arguments_without_effect(open_page, url, brok
     assert broker.vhosts["/"].queues["q"].settings.message_ttl == 1
 
 
-def test_a_full_queue_fails_the_routing_test_which_back_restores(open_page, url, broker, orders):
+def test_a_full_queue_fails_the_routing_test_which_back_restores(
+    open_page, url, broker, channel, orders
+):
     broker.set_policy("full", "^orders$", {"max-length": 10, "overflow": "reject-publish"})
-    broker.connect().channel().bind_queue("orders", "amq.fanout", "")
+    channel.bind_queue("orders", "amq.fanout", "")
     page = open_page(f"{url}/#/try")
     page.get_by_label("Exchange").fill("amq.fanout")
     page.get_by_label("Headers").fill("a = 1\nb = 2")
@@ -176,3 +178,10 @@ def test_a_full_queue_fails_the_routing_test_which_back_restores(open_page, url,
     expect(failure).to_be_visible()
     expect(page.get_by_label("Exchange")).to_have_value("amq.fanout")
     expect(page.get_by_label("Headers")).to_have_value("a = 1\nb = 2")
+
+    channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.bind_queue("orders", "later", "")
+    page.get_by_label("Exchange").fill("later")
+    page.get_by_label("Headers").fill("x-delay = 500")
+    page.get_by_role("button", name="Show routing").click()
+    expect(page.locator("main .callout.ok")).to_contain_text("to orders after a delay of 500 ms")
