@@ -22,7 +22,9 @@ from .queues.paged import Page, PageOrEntry
 from .queues.ready import TwoPriorityLevels
 from .vhost import VHost
 
-PIECES_PER_STEP = 1024
+SPANS_PER_STEP = 256
+MAX_SPANS = 50_000
+"""The number of entries and pages that are measured. The rest is assumed to have the same sizes."""
 
 
 @dataclass(slots=True)
@@ -41,6 +43,13 @@ class Excess(NamedTuple):
 
     messages: int = 0
     is_estimate: bool = False
+
+
+class Span(NamedTuple):
+    """Adjacent messages, of which only the total body size is known."""
+
+    messages: int
+    size: int
 
 
 def preview_policies(
@@ -117,32 +126,39 @@ def _stream_excess(stream: Stream, settings: QueueSettings) -> Excess:
 
 
 def _byte_excess(queue: Queue, limit: int) -> Excess:
-    """Return a queue's excess over a byte limit. It is an estimate if it ends inside a page."""
-    pieces: list[PageOrEntry] = []
-    run_in_slices(queue.vhost.lock, partial(next, _collect_ready(queue, pieces), False))
-    excess, count = sum(map(_size, pieces)) - limit, 0
-    for piece in pieces:
+    """Return a queue's excess over a byte limit. Within a span, it uses the average size."""
+    spans: list[Span] = []
+    run_in_slices(queue.vhost.lock, partial(next, _measure_ready(queue, spans), False))
+    if len(spans) >= MAX_SPANS:
+        measured, size = map(sum, zip(*spans, strict=True))
+        with queue.vhost.lock:
+            rest = max(queue.message_count - measured, 0)
+        spans.append(Span(rest, rest * size // measured))
+    excess, count = sum(each.size for each in spans) - limit, 0
+    for messages, size in spans:
         if excess <= 0:
             break
-        if isinstance(piece, Page) and _size(piece) > excess:
-            return Excess(count + ceil(len(piece) * excess / _size(piece)), is_estimate=True)
-        count += len(piece) if isinstance(piece, Page) else 1
-        excess -= _size(piece)
+        if messages > 1 and size > excess:
+            return Excess(count + ceil(messages * excess / size), is_estimate=True)
+        count, excess = count + messages, excess - size
     is_interleaved = isinstance(queue.ready, TwoPriorityLevels) and len(queue.ready.levels) > 1
-    return Excess(count, is_interleaved)
+    return Excess(count, is_interleaved or len(spans) > MAX_SPANS)
 
 
-def _size(piece: PageOrEntry) -> int:
-    return (piece.size or 0) if isinstance(piece, Page) else len(piece.message.body)
-
-
-def _collect_ready(queue: Queue, pieces: list[PageOrEntry]) -> Iterator[bool]:
-    """Append the ready pages and entries in delivery order. The queue may change between steps."""
-    last = queue.seq
+def _measure_ready(queue: Queue, spans: list[Span]) -> Iterator[bool]:
+    """Append the ready messages in delivery order. The queue may change between steps."""
     for run in list(queue.ready.runs()):
         number = 0
-        while number <= last and (batch := list(islice(run.pieces_from(number), PIECES_PER_STEP))):
-            pieces += batch
+        while batch := list(islice(run.pieces_from(number), SPANS_PER_STEP)):
+            spans += map(_span_of, batch)
+            if len(spans) >= MAX_SPANS:
+                return
             end = batch[-1]
             number = (end.seqs[-1] if isinstance(end, Page) else end.seq) + 1
             yield True
+
+
+def _span_of(piece: PageOrEntry) -> Span:
+    if isinstance(piece, Page):
+        return Span(len(piece), piece.size or 0)
+    return Span(1, len(piece.message.body))

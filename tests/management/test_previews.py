@@ -81,6 +81,13 @@ def test_a_byte_limit_is_previewed_for_a_paged_backlog(tmp_path):
         assert loss == "drops about 2,499 of its 4,000 messages immediately"
 
 
+def test_a_byte_limit_is_estimated_for_a_very_long_queue(broker, monkeypatch):
+    monkeypatch.setattr("minibroker.model.policy_preview.MAX_SPANS", 100)
+    fill(broker, "q", sizes=[10] * 1000)
+    (loss,) = losses(broker, {"max-length-bytes": 50})
+    assert loss == "drops about 995 of its 1,000 messages immediately"
+
+
 def test_the_api_previews_priorities_and_the_policy_that_takes_over(broker, api):
     broker.set_policy("wide", "^a", {"max-length": 20}, priority=1)
     broker.set_policy("low", "^a", {"max-length": 3})
