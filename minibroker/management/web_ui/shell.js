@@ -38,8 +38,8 @@ export function drawNavigation({ views, current, state, brokerTitle, version, us
         "div",
         { class: "account" },
         h("span", { id: "user", class: "truncate", title: user && `Logged in as ${user}` }, user && [icon("users"), " ", user]),
+        h("span", { class: "truncate" }, `v${version}`),
         logOut && button(logOut.text, logOut.act, "small"),
-        h("span", { class: "version" }, `Version ${version}`),
       ),
     ),
   );
