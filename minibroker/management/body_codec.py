@@ -171,7 +171,9 @@ def decompress(kind: BodyType, body: bytes, limit: int, size: int | None = None)
             isinstance(error, OutputTooLarge) or len(start) < size
         ):
             return Decoded(error.output[:limit], None, truncated=True, compression=name)
-        plain.error = f"cannot decompress the body as {name}: {error}"
+        is_readable = isinstance(error, ImportError | IncompleteOutput)  # not a codec's own text
+        problem = error if is_readable else "it is corrupt or not compressed"
+        plain.error = f"cannot decompress the body as {name}: {problem}"
         return plain
     return Decoded(data, len(data), truncated=False, compression=name)
 
@@ -206,8 +208,8 @@ def _read_msgpack(found: Decoded) -> None:
         unpacker.skip()
         value = msgpack.unpackb(found.data, strict_map_key=False, timestamp=3)
         found.format, found.text = "msgpack", json_text(value)
-    except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
-        found.error = f"the body is not valid MessagePack: {str(error) or type(error).__name__}"
+    except ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException:
+        found.error = "the body is not valid MessagePack"
 
 
 def _read_amqp_value(found: Decoded) -> None:
@@ -294,7 +296,13 @@ def encode(text: str, kind: BodyType, original: Decoded) -> bytes:
         raise ValueError(f"it exceeds {2 * MAX_DECODED} characters; use payload instead")
     if kind.format == original.format == "json" and (problem := _json_problem(text)):
         raise ValueError(f"the content type is JSON, but the text is not: {problem}")
-    data = _serialize(text, kind, original.data)
+    try:
+        data = _serialize(text, kind, original.data)
+    except UnicodeEncodeError as error:
+        raise ValueError(
+            f"the message's character set, {kind.charset.replace('_', '-')}, has no character "
+            f"{error.object[error.start]!r}; remove it, or set content_encoding to utf-8"
+        ) from None
     if kind.codec is None:
         return data
     if kind.codec is ZLIB and original.compression == "gzip":

@@ -123,6 +123,11 @@ def test_edited_text_stays_real_gzip_in_its_character_set(copy_of):
     assert gzip.decompress(copy_of(gzip.compress(b"a"), original, text="é").body) == b"\xe9"
 
 
+def test_a_character_outside_the_character_set_is_named(channel, resend):
+    channel.publish("", "q", b"a", Properties("text/plain; charset=latin-1"))
+    assert "character set, latin-1, has no character '€'" in resend(text="5 €").reason
+
+
 def test_edited_text_follows_the_edited_properties(copy_of):
     body, label = compression.compress(b"a", "zlib")
     original = Properties(headers={"compression": label})
