@@ -57,7 +57,7 @@ function decodeName(text) {
 // The context that is passed to a view: its URL, its state and the API responses.
 class Page {
   constructor() {
-    this.key = Symbol(); // so that no element, and no typed text, is passed on to the next page
+    this.key = Symbol(location.hash); // so that no element, and no typed text, is passed on to the next page
     const [, route, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash);
     const [kind, ...names] = route.split("/").map(decodeName);
     this.kind = Object.hasOwn(VIEWS, kind) ? kind : "";

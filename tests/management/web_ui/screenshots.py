@@ -29,7 +29,8 @@ IMAGES = Path(__file__).parents[3] / "docs" / "images"
 SIZES = {"desktop": {"width": 1440, "height": 900}, "phone": {"width": 390, "height": 844}}
 MANUAL = ("messages", "message", "overview", "queue", "routing")
 UNTIL_DRAWN = """async (main) => {
-  while (main.lastChild.key !== location.hash) await new Promise(requestAnimationFrame);
+  const shown = () => main.lastChild?.key.description;
+  while (shown() !== location.hash) await new Promise(requestAnimationFrame);
 }"""
 
 
