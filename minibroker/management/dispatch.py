@@ -6,6 +6,7 @@ Neither this module nor the handlers import Starlette, so `directory_api` works 
 
 from __future__ import annotations
 
+from ..core.refs import Gone
 from ..errors import AMQPError, MiniBrokerError
 from ..model.access import AnswerPending
 from .errors import ApiError, api_error_of, bad_request, not_found
@@ -57,6 +58,8 @@ def run_handler(method: str, request: ApiRequest) -> ApiResponse:
         if isinstance(found, ApiResponse):
             return found
         return ApiResponse(204) if found is None else json_response(200, found)
+    except Gone as error:
+        raise ApiError(410, "gone", str(error)) from None
     except AMQPError as error:
         raise api_error_of(error) from None
     except (KeyError, MiniBrokerError, TypeError, ValueError) as error:

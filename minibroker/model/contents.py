@@ -54,6 +54,8 @@ class PeekedMessage:
     """The due time of a waiting job, in milliseconds since the epoch on the broker's wall clock."""
     progress: str | None = None
     """The JSON text that a running job has last reported."""
+    ref: str | None = field(default=None, compare=False)
+    """The number with the incarnation of its queue, by which HTTP requests name the message."""
 
 
 @dataclass(slots=True)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from ..errors import PreconditionFailed
 from .eviction import settle_for_consumer
 from .queues import Entry
-from .queues.id_index import id_of
 
 if TYPE_CHECKING:
     from .channel import Channel
@@ -56,14 +56,14 @@ def progress_of(entry: Entry) -> str | None:
     return next((it.progress.get(entry.tag) for it in runners if it.run(entry.tag) is entry), None)
 
 
-def cancel_runs(vhost: VHost, queue: str, message_id: str) -> int:
-    """Ack a queue's cancellable deliveries with an ID, and return their number."""
+def cancel_runs(vhost: VHost, queue: str, is_selected: Callable[[Entry], bool]) -> int:
+    """Ack the selected ones of a queue's cancellable deliveries, and return their number."""
     runs = [
         (runner.channel, entry)
         for runner in vhost.runners.values()
         if runner.queue == queue
         for entry in filter(None, map(runner.run, runner.channel._unacked))
-        if message_id and id_of(entry) == message_id
+        if is_selected(entry)
     ]
     for channel, entry in runs:  # the handler keeps its slot until it notices
         settle_for_consumer(channel, entry, "ack", keeps_prefetch=True)

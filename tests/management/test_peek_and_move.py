@@ -27,6 +27,7 @@ def _two_queues(broker: Broker) -> None:
 
 def test_peek_returns_pages_in_the_format_of_get_and_removes_nothing(api: ApiClient) -> None:
     page = api("POST", f"{Q}/peek", {"count": 1}).json
+    assert page["messages"][0].pop("ref").startswith("1@")
     assert page["messages"] == [
         {
             "number": 1, "state": "ready", "payload_bytes": 1, "redelivered": False,

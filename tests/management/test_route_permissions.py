@@ -31,7 +31,7 @@ POST /login
 
 [management]
 GET /whoami /cluster-name /publish-limits /extensions /client-errors /inactive-settings
-GET /queues /queues/detailed /queues/{vhost} Q Q/bindings
+GET /queues /queues/detailed /queues/{vhost} Q Q/bindings /job-queues
 GET /exchanges /exchanges/{vhost} E E/bindings/source E/bindings/destination
 GET /bindings /bindings/{vhost} BQ BQ/{key} BE BE/{key}
 GET /policies /policies/{vhost} /operator-policies /operator-policies/{vhost}

@@ -13,15 +13,15 @@ from .in_process import call, populated_node
 
 TARGET = {"to": "other"}
 ENDPOINTS = [
-    ("move", TARGET, {"limit": 1}, "to, exchange, routing_key, numbers, limit"),
-    ("copy", TARGET, {"numbers": [1]}, "to, exchange, routing_key, numbers, limit"),
-    ("requeue", {}, {"origin": "other"}, "origin, numbers, limit"),
-    ("requeue-plan", {}, {"limit": 1}, "origin, numbers, limit"),
-    ("delete", {}, {"numbers": [1]}, "numbers"),
-    ("purge-jobs", {}, {"state": "failed"}, "state"),
-    ("cancel", {}, {"message_id": "7"}, "message_id"),
-    ("retry", {}, {"message_id": "7"}, "message_id"),
-    ("discard", {}, {"message_id": "7"}, "message_id"),
+    ("move", TARGET, {"limit": 1}, "to, exchange, routing_key, numbers, limit, up_to"),
+    ("copy", TARGET, {"numbers": [1]}, "to, exchange, routing_key, numbers, limit, up_to"),
+    ("requeue", {}, {"origin": "other"}, "origin, numbers, limit, up_to"),
+    ("requeue-plan", {}, {"limit": 1}, "origin, numbers, limit, up_to"),
+    ("delete", {}, {"numbers": [1]}, "numbers, limit, up_to"),
+    ("purge-jobs", {}, {"state": "failed"}, "state, up_to, limit"),
+    ("cancel", {}, {"message_id": "7"}, "message_id, ref"),
+    ("retry", {}, {"message_id": "7"}, "message_id, ref"),
+    ("discard", {}, {"message_id": "7"}, "message_id, ref"),
 ]
 
 

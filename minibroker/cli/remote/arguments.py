@@ -52,6 +52,7 @@ NOT_ON_BACKENDS = {
     "from": ("--from", "it has no message history"),
     "until": ("--until", "it has no message history"),
     "numbers": ("--number", "its messages have no numbers; use --limit instead"),
+    "ref": ("--ref", "its jobs have no refs; use the message ID instead"),
     "unacked": ("--unacked", "only their consumer can read leased messages"),
 }
 """The flag and the reason, by the name of the parsed option."""
@@ -187,6 +188,11 @@ def _queue(parser: ArgumentParser) -> None:
 
 def _list(parser: ArgumentParser) -> None:
     parser.add_argument("name", nargs="?", metavar="TEXT", help="show only names that contain TEXT")
+
+
+def _number_or_ref(text: str) -> int | str:
+    """Convert a message number. The broker checks anything else as a ref."""
+    return int(text) if text.strip().isdecimal() else text
 
 
 def _add_search(parser: ArgumentParser) -> None:
@@ -333,11 +339,11 @@ def _add_selection(parser: ArgumentParser) -> None:
     parser.add_argument("--limit", type=int, metavar="N", help="only the first N messages")
     parser.add_argument(
         "--number",
-        type=int,
+        type=_number_or_ref,
         action="append",
         dest="numbers",
         metavar="N",
-        help="only the message with this number, as shown by `peek` (can be repeated)",
+        help="only the message with this number or ref, as shown by `peek` (can be repeated)",
     )
 
 
@@ -362,7 +368,11 @@ def _jobs(parser: ArgumentParser) -> None:
 
 def _job(parser: ArgumentParser) -> None:
     _queue(parser)
-    parser.add_argument("message_id", metavar="ID", help="the message ID, as shown by `jobs`")
+    job = parser.add_mutually_exclusive_group(required=True)
+    job.add_argument(
+        "message_id", nargs="?", metavar="ID", help="the message ID, as shown by `jobs`"
+    )
+    job.add_argument("--ref", help="the one job with this ref, as shown by `jobs --json`")
 
 
 def _purge(parser: ArgumentParser) -> None:
@@ -434,10 +444,10 @@ def _objects(parser: ArgumentParser, verb: str) -> None:
         _queue(messages)
         messages.add_argument(
             "numbers",
-            type=int,
+            type=_number_or_ref,
             nargs="+",
             metavar="NUMBER",
-            help="message numbers, as shown by `peek`",
+            help="message numbers or refs, as shown by `peek`",
         )
 
 

@@ -79,15 +79,17 @@ def run_delayed(api: Api, options: Namespace) -> None:
 def run_change(api: Api, options: Namespace) -> int:
     """Cancel, retry or discard a job. Return 1 if it is not in a state that allows that."""
     done, obstacle = CHANGES[options.command]
-    found = _request(api, options, options.command, {"message_id": options.message_id})
+    field = "message_id" if options.ref is None else "ref"
+    job = getattr(options, field)
+    found = _request(api, options, options.command, {field: job})
     if options.json:
         print_json(found)
     elif found[done]:
-        print(f"{done} job {printable(options.message_id)}")
+        print(f"{done} job {printable(job)}")
     else:
         if options.command == "retry" and not api.is_backend:
             obstacle += "; to repeat a Celery task, resend it in the web UI"
-        raise RequestRejected(obstacle.format(job=options.message_id, queue=options.name))
+        raise RequestRejected(obstacle.format(job=job, queue=options.name))
     return 0 if found[done] else 1
 
 

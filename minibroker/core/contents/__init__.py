@@ -6,23 +6,27 @@ destinations. `jobs` lists and changes a worker's jobs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from functools import partial
 from typing import cast
 
 from ...common.time_slices import run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
-from ...jobs.requests import JobRequest
+from ...jobs.requests import JobRequest, JobState, Operation
 from ...model.access import UNRESTRICTED, Access, AnswerPending
 from ...model.broker_model import BrokerModel
 from ...model.contents import JobResult, Moved, Peek, PeekedMessage
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.flow_control import DISK
-from ...model.queues import Stream
+from ...model.jobs import JobQueue
+from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
+from ..refs import Ref
 from .jobs import run_request
 from .jobs.scanning import Steps
+from .jobs.selected import change_job, purge_up_to
 from .move import Move
 from .peek import PageReader, delayed_messages, find_message, parse_mark, queue_messages
 from .targets import MoveTarget, to_exchange, to_origin, to_queue
@@ -57,11 +61,21 @@ class Contents:
         self._ensure_open = ensure_open
         self._between_slices = relieve
         self._access = UNRESTRICTED
+        self._bound: Ref | None = None
 
     def _with_topic_permissions(self, access: Access) -> Contents:
         """Return an instance that skips the messages that a user may not publish to a topic."""
-        restricted = Contents(self._model, self._ensure_open, self._between_slices)
+        restricted = copy(self)
         restricted._access = access
+        return restricted
+
+    def _up_to(self, bound: Ref | None) -> Contents:
+        """Return an instance that finds and changes no message that is newer than a ref.
+
+        It raises `Gone` for another incarnation of the queue.
+        """
+        restricted = copy(self)
+        restricted._bound = bound
         return restricted
 
     def peek(  # noqa: PLR0913 -- selects the page and its messages
@@ -117,7 +131,7 @@ class Contents:
         """
         host = self._vhost(vhost)
         with host.lock:
-            return find_message(host, host.declarations.any_queue(queue), number)
+            return find_message(host, self._queue(host, queue), number)
 
     def peek_held(
         self,
@@ -329,9 +343,25 @@ class Contents:
         if request.operation in {"list", "count", "purge"}:
             host.release_overdue(request.queue)
         result, has_changed = self._run_steps(host, run_request(host, request))
-        if has_changed and host.journal is not None:
-            host.journal.committer.wait()
+        if has_changed:
+            _await_storage(host)
         return result
+
+    def _change_job(self, host: VHost, queue: str, operation: Operation, ref: Ref) -> bool:
+        """Cancel, retry or discard the job with a ref, and store that; see `change_job`."""
+        with host.lock:
+            self._ensure_open()
+            has_changed = change_job(JobQueue.find(host, queue), operation, ref)
+        _await_storage(host)
+        return has_changed
+
+    def _purge_jobs(
+        self, host: VHost, queue: str, state: JobState, bounds: Sequence[Ref], limit: int
+    ) -> int:
+        """Delete the jobs that a user has confirmed, and store that; see `purge_up_to`."""
+        count = self._run_steps(host, purge_up_to(host, queue, state, bounds, limit))
+        _await_storage(host)
+        return count
 
     # -- Shared helpers
 
@@ -394,7 +424,7 @@ class Contents:
             raise ValueError(f"limit must be at least 1, not {limit}")
         host.release_overdue(name)
         with host.lock:
-            queue = host.declarations.any_queue(name)
+            queue = self._queue(host, name)
             if isinstance(queue, Stream) and not keep_source:
                 raise NotImplementedByBroker(
                     f"cannot remove messages from {queue.declaration}, which is a stream: "
@@ -402,6 +432,8 @@ class Contents:
                 )
             move = Move(host, queue, target, numbers, limit, keep_source)
             move.dry_run = dry_run
+            if self._bound is not None:
+                move.last = self._bound.number
 
         def is_over() -> bool:
             self._ensure_open()
@@ -424,13 +456,24 @@ class Contents:
             except AnswerPending as pending:  # repeating the whole call would copy messages twice
                 self._between_slices()
                 pending.fetch()
-        if move.moved.count and not dry_run and host.journal is not None:
-            host.journal.committer.wait()
+        if move.moved.count and not dry_run:
+            _await_storage(host)
         return move.moved
+
+    def _queue(self, host: VHost, name: str) -> BaseQueue:
+        queue = host.declarations.any_queue(name)
+        if self._bound is not None:
+            self._bound.check(queue)
+        return queue
 
     def _vhost(self, name: str) -> VHost:
         self._ensure_open()
         return self._model.vhost(name)
+
+
+def _await_storage(host: VHost) -> None:
+    if host.journal is not None:
+        host.journal.committer.wait()
 
 
 def _read_page(

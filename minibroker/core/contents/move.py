@@ -14,7 +14,7 @@ from itertools import islice
 from ...model.contents import Moved
 from ...model.flow_control import MEMORY
 from ...model.journal import has_space_to_copy
-from ...model.queues import BaseQueue
+from ...model.queues import BaseQueue, Queue
 from ...model.queues.browsing import BEGINNING, BrowsedEntry, browse_up_to, find, last_number
 from ...model.vhost import VHost
 from .targets import NOT_SELECTED, MoveTarget, PlannedMove, full_reason
@@ -55,7 +55,8 @@ class Move:
         self._predicted_bytes: Counter[str] = Counter()
         """The size of the messages that a dry run has counted, by target queue."""
         self._since = BEGINNING
-        self._last = last_number(queue)
+        self.last = last_number(queue)
+        """The number of the newest message that the operation covers, without `numbers`."""
 
     def step(self) -> bool:
         """Process the next few messages, and return whether more remain.
@@ -66,8 +67,10 @@ class Move:
             return False
         if self.numbers is not None:
             return self._send_next_selected(self.numbers)
+        if self.target is None and isinstance(self.queue, Queue) and self._covers_all_ready:
+            self.moved.count += Queue.purge(self.queue)  # reads no message
         # The whole batch is loaded before the queue is changed.
-        batch = list(islice(browse_up_to(self.queue, self._since, self._last), BATCH_SIZE))
+        batch = list(islice(browse_up_to(self.queue, self._since, self.last), BATCH_SIZE))
         for seen in batch:
             if self._limit_reached:
                 return False
@@ -78,6 +81,11 @@ class Move:
     @property
     def _limit_reached(self) -> bool:
         return self.limit is not None and self.moved.count >= self.limit
+
+    @property
+    def _covers_all_ready(self) -> bool:
+        fits = self.limit is None or self.moved.count + self.queue.message_count <= self.limit
+        return fits and self.queue.message_count > 0 and self.last >= last_number(self.queue)
 
     def _send_next_selected(self, numbers: deque[int]) -> bool:
         """Process only one selected message, because finding it in a long queue is slow."""

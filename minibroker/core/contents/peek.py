@@ -30,6 +30,7 @@ from ...model.queues.browsing import (
 from ...model.vhost import VHost
 from ...wire.amqp.encoded_properties import for_reading
 from ...wire.properties import Properties
+from ..refs import ref_to
 
 BATCH_SIZE = 64
 """The number of messages read per step. Between steps, the lock may be released."""
@@ -154,6 +155,7 @@ def _peeked(queue: BaseQueue, seen: BrowsedEntry, truncate: int | None, now: int
         consumer=None if consumer is None else consumer.tag,
         origin=origin_of(message, queue.vhost),
         extra_keys=message.extra_keys,
+        ref=ref_to(queue, entry.seq),
     )
 
 

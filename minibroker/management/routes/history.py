@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from ...common.advice import list_choices
 from ...common.control_traffic import is_control_exchange
+from ...core.refs import Gone, Ref
 from ...errors import NotAllowed
 from ...history import MessageHistory, Step, Trail
 from ...history.trail import STEPS_KEPT_PER_END
@@ -230,6 +231,10 @@ def _journey(request: ApiRequest) -> Journey:
     if history is None:
         raise ApiError(404, "not_found", "the message history is off")
     number = int(text) if is_number(text) else None
+    if "@" in text:
+        number, instance = Ref.parse(text)
+        if instance != request.node.instance:
+            raise Gone("the broker has restarted, and its history no longer has this message")
     for trail in reversed(_snapshot(request, history).trails):
         if trail.number == number and trail.vhost == viewer.vhost.name:
             if journey := viewer.journey(trail.root):
@@ -243,6 +248,7 @@ def _details(request: ApiRequest) -> object:
     trail = journey.first
     properties = trail.message.properties
     return _row(journey, with_traceback=True) | {
+        "ref": str(Ref(journey.root.number, request.node.instance)),
         "properties": as_json(properties.as_dict()),
         "typed_headers": typed_headers(properties),
         "content": content_of(properties, trail.message.body, MAX_CONTENT, trail.payload_bytes),

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...common.unix_time import utc_datetime
+from ...core.refs import Gone
 from ...model.channel import Channel
 from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.explaining import explain
@@ -29,7 +30,11 @@ from ..publish_times import QueuedTimes
 from ..publishing import payload_of, publish
 from ..request import DEFAULT_EXCHANGE, MAX_BODY, ApiRequest, Resource
 from ..resending import EDIT_FIELDS, resend
+from ..selection import SELECTION_FIELDS, Selection, number_and_ref
 from ..to_json import Row, as_json
+
+if TYPE_CHECKING:
+    from ...core.contents import Contents
 
 MAX_PEEK = 10_000
 """The maximum number of messages on one page."""
@@ -39,8 +44,8 @@ SETTLE_BATCH = 1000
 """The number of messages that `get` settles at a time, under the broker's lock."""
 INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
 TARGET_FIELDS = ("to", "exchange", "routing_key")
-SEND_FIELDS = (*TARGET_FIELDS, "numbers", "limit")
-REQUEUE_FIELDS = ("origin", "numbers", "limit")
+SEND_FIELDS = (*TARGET_FIELDS, *SELECTION_FIELDS)
+REQUEUE_FIELDS = ("origin", *SELECTION_FIELDS)
 PAGE_FIELDS = ("count", "after", "truncate", "encoding", "decode")
 PEEK_FIELDS = (*PAGE_FIELDS, *SEARCH_FIELDS, "unacked", "number")
 DURATION_FIELDS = ("expires_in", "due_in", "age")
@@ -74,11 +79,11 @@ def _publish_limits(request: ApiRequest) -> object:
 
 
 def _resend(request: ApiRequest) -> object:
-    queue, vhost = request.queue().name, request.names["vhost"]
-    number = request.body.number("number")
-    found = request.broker.contents.find(queue, number, vhost=vhost)
+    queue, (number, ref) = request.queue().name, number_and_ref(request.body)
+    found = request.broker.contents._up_to(ref).find(queue, number, vhost=request.names["vhost"])
     if found is None:
-        raise ApiError(404, "not_found", f"message {number} is no longer in queue '{queue}'")
+        text = f"message {number} is no longer in queue '{queue}'"
+        raise ApiError(404, "not_found", text) if ref is None else Gone(text)
     return resend(request, _as_message(found))
 
 
@@ -186,8 +191,8 @@ def _validate_peek(request: ApiRequest) -> None:
     shown = RowFormat.from_fields(request.body)
     MessageFilter.from_fields(request.body.fields)
     page_range(request, shown)
-    if is_queue:
-        request.body.number("number", None)
+    if is_queue and request.body.fields.get("number") is not None:
+        number_and_ref(request.body)
 
 
 def _peek(request: ApiRequest) -> object:
@@ -200,10 +205,11 @@ def _peek(request: ApiRequest) -> object:
     }
     if "exchange" in request.names:
         found = contents.peek_held(request.exchange_name(), **page)
-    elif (number := body.number("number", None)) is None:
+    elif body.fields.get("number") is None:
         found = contents.peek(request.names["queue"], unacked=body.flag("unacked"), **page)
     else:
-        message = contents.find(request.names["queue"], number, vhost=page["vhost"])
+        number, ref = number_and_ref(body)
+        message = contents._up_to(ref).find(request.names["queue"], number, vhost=page["vhost"])
         found = Peek() if message is None else Peek([message], scanned=1)
     return page_row(found, shown, request.vhost()) | search.response_fields()
 
@@ -240,6 +246,8 @@ def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
         **shown.fields(_as_message(found), vhost),
     }
     row |= {name: time for name in DURATION_FIELDS if (time := getattr(found, name)) is not None}
+    if found.ref is not None:
+        row["ref"] = found.ref
     if found.due_at is not None:
         row["due_at"] = found.due_at
     if found.consumer is not None:
@@ -263,41 +271,37 @@ def _source_and_target(request: ApiRequest) -> tuple[str, dict[str, Any]]:
 
 def _send(request: ApiRequest, copy: bool) -> object:
     queue, target = _source_and_target(request)
-    contents = request.broker.contents._with_topic_permissions(request.access(request.vhost()))
+    contents, chosen = _selection(request)
+    contents = contents._with_topic_permissions(request.access(request.vhost()))
     send = contents.copy if copy else contents.move
-    return result_row(send(queue, **target, **_selection(request)))
+    return result_row(send(queue, **target, **chosen))
 
 
 def _requeue(request: ApiRequest, dry_run: bool) -> object:
     queue, origin = request.queue().name, request.body.text("origin", None)
-    contents = request.broker.contents
-    return requeue_row(
-        contents.requeue(queue, origin=origin, dry_run=dry_run, **_selection(request))
-    )
+    contents, chosen = _selection(request)
+    return requeue_row(contents.requeue(queue, origin=origin, dry_run=dry_run, **chosen))
 
 
-def _source_and_numbers(request: ApiRequest) -> tuple[str, list[int]]:
-    queue, numbers = request.queue().name, _selection(request)["numbers"]
-    if numbers is None:
+def _validate_delete(request: ApiRequest) -> None:
+    request.queue()
+    chosen = Selection.from_fields(request.body)
+    if chosen.numbers is None and chosen.bound is None:
         request.check_fields("POST")
         raise bad_request("numbers is required; to delete all messages, use DELETE …/contents")
-    return queue, numbers
 
 
 def _delete(request: ApiRequest) -> object:
-    queue, numbers = _source_and_numbers(request)
-    return result_row(request.broker.contents.delete(queue, numbers, vhost=request.names["vhost"]))
+    _validate_delete(request)
+    contents, chosen = _selection(request)
+    return result_row(contents._move(name=request.queue().name, target=None, **chosen))
 
 
-def _selection(request: ApiRequest) -> dict[str, Any]:
-    """Return the request's message selection: specific numbers, or the first ones up to a limit."""
-    numbers = request.body.fields.get("numbers")
-    if numbers is not None and not (
-        isinstance(numbers, list) and all(type(each) is int for each in numbers)
-    ):
-        raise bad_request("numbers: expected a list of message numbers, as returned by peek")
-    limit = request.body.number("limit", None)
-    return {"vhost": request.names["vhost"], "numbers": numbers, "limit": limit}
+def _selection(request: ApiRequest) -> tuple[Contents, dict[str, Any]]:
+    """Return the broker's contents as the request has seen them, and the selecting arguments."""
+    chosen = Selection.from_fields(request.body)
+    arguments = {"vhost": request.names["vhost"], "numbers": chosen.numbers, "limit": chosen.limit}
+    return request.broker.contents._up_to(chosen.bound), arguments
 
 
 def requeue_row(moved: Moved) -> Row:
@@ -342,7 +346,7 @@ RESOURCES = (
     Resource(QUEUE + "/copy", {"POST": COPY}, SEND, _source_and_target, SEND_FIELDS),
     Resource(QUEUE + "/requeue", {"POST": RUN_REQUEUE}, REQUEUE, fields=REQUEUE_FIELDS),
     Resource(QUEUE + "/requeue-plan", {"POST": PLAN_REQUEUE}, REQUEUE, fields=REQUEUE_FIELDS),
-    Resource(QUEUE + "/delete", {"POST": _delete}, READ, _source_and_numbers, ("numbers",)),
+    Resource(QUEUE + "/delete", {"POST": _delete}, READ, _validate_delete, SELECTION_FIELDS),
     Resource(EXCHANGE + "/peek", {"POST": _peek}, READ_HELD, _validate_peek, PEEK_FIELDS),
     Resource(
         EXCHANGE + "/explain", {"POST": _explain}, MANAGEMENT, fields=("routing_key", "properties")

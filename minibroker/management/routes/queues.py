@@ -8,12 +8,14 @@ from functools import cache, lru_cache, partial
 from operator import attrgetter
 
 from ...common.unix_time import EPOCH
+from ...core.refs import Ref, last_ref
 from ...model.jobs import JobQueue, count_delayed_jobs
 from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import queue_sizes, unacked_by_queue
+from ..errors import ApiError
 from ..lists import counted_vhosts, detailed, paged
 from ..node import Node
 from ..permissions import MANAGEMENT, Need, through_channel
@@ -194,6 +196,7 @@ def _queue(request: ApiRequest) -> object:
         "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,
         "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.all],
         "job_counts": _job_counts,
+        "last_ref": last_ref,
         "incoming": lambda _: [],
         "deliveries": lambda _: [],
     }
@@ -220,8 +223,20 @@ def _put(request: ApiRequest) -> object:
 
 def _delete(request: ApiRequest) -> None:
     name = request.queue().name
-    with request.channel() as channel:
+    request.vhost().release_overdue(name)
+    with request.channel() as channel, channel.lock:
+        _check_as_seen(request)
         channel.delete_queue(name, request.query_flag("if-unused"), request.query_flag("if-empty"))
+
+
+def _check_as_seen(request: ApiRequest) -> None:
+    """Refuse to delete another incarnation than `ref`, or more messages than `limit`."""
+    queue, limit = request.queue(), request.query.get("limit")
+    if "ref" in request.query:
+        Ref.parse(request.query["ref"]).check(queue)
+    if limit is not None and (count := _messages(queue)) > int(limit):
+        text = f"queue '{queue.name}' now has {count} messages instead of {int(limit)}"
+        raise ApiError(409, "conflict", f"{text}, so it was not deleted")
 
 
 def _purge(request: ApiRequest) -> None:

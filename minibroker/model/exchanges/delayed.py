@@ -36,6 +36,7 @@ class DelayedExchange(Exchange):
         "_read_failed",
         "arrivals",
         "followed_ids",
+        "incarnation",
         "inner",
         "schedule",
         "timer",
@@ -58,6 +59,8 @@ class DelayedExchange(Exchange):
         self._read_failed = False
         self.arrivals = 0
         """The arrival number of the most recently held message."""
+        self.incarnation = ""
+        """Empty until a `Ref` names one of the held messages."""
         self._properties_cache: tuple[Properties, Properties] | None = None
         """The original and the updated properties of the last released message."""
 

@@ -253,6 +253,7 @@ def test_output_is_the_same_as_for_a_broker(cli, app, broker, capsys):
         run("publish", "jobs", '{"id": 1}', "--header=a=[1]", "--property=timestamp=1700000000")
         moved, page = run("move", "jobs", "other"), run.json("peek", "other")
         del page["messages"][0]["number"]
+        page["messages"][0].pop("ref", None)
         pages.append([moved, page, run("purge", "other"), run("peek", "other")])
     assert pages[0] == pages[1]
 

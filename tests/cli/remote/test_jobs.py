@@ -131,3 +131,16 @@ def test_jobs_show_progress_results_and_the_next_run(kind, request, capsys):
     assert running.split() == ["running", "slow", "0", "slow", '{"é":', "40}"]
     assert done.split() == ["done", "quick", "0", '{"words":', "3}"]
     assert [each["progress"] for each in found["messages"]] == [{"é": 40}]
+
+
+def test_refs_select_one_job_or_message_of_this_very_queue(cli, broker):
+    with JobClient(broker) as client:
+        client.send("jobs", "ready")
+        for body in "abc":
+            client.send("jobs.dead", body, message_id="same")
+    ready, first, second, third = (each["ref"] for each in cli.json("jobs", "jobs")["messages"])
+    assert cli("discard", "jobs", "--ref", third) == [f"discarded job {third}"]
+    assert cli("move", "jobs.dead", "jobs", "--number", second) == ["1 moved"]
+    assert [each["ref"] for each in cli.json("peek", "jobs.dead")["messages"]] == [first]
+    cli("delete", "messages", "jobs.dead", ready, status=1)
+    assert "nothing was changed" in cli.errors

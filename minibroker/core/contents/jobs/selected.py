@@ -1,0 +1,125 @@
+"""Changes the jobs that refs select, which are never other jobs with the same message ID."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import islice
+
+from ....errors import PreconditionFailed
+from ....jobs.names import SCHEDULE_ID
+from ....jobs.requests import JobState, Operation
+from ....model.exchanges import DelayedExchange
+from ....model.job_runs import cancel_runs
+from ....model.jobs import Holder, JobQueue
+from ....model.queues import BaseQueue, Entry, QuorumQueue
+from ....model.queues.browsing import find
+from ....model.queues.id_index import id_of
+from ....model.queues.restrictions import check_purge
+from ....model.vhost import VHost
+from ...refs import Gone, Ref, last_ref
+from ..move import Move
+from ..targets import to_work_queue
+from .removing import purge_jobs, remove_entry
+from .scanning import BATCH_SIZE, Steps, queued_entries, staged_entries
+
+
+def change_job(parts: JobQueue, operation: Operation, ref: Ref) -> bool:
+    """Cancel, retry or discard one job. Return `False` if it is there but cannot be cancelled.
+
+    Raises:
+        Gone: The job has left the state in which it was listed.
+        PreconditionFailed: The work queue cannot accept a retry.
+    """
+    holders = [*parts.places, parts.work] if operation == "cancel" else [parts.dead]
+    holder = next(
+        (it for it in holders if it is not None and it.incarnation == ref.incarnation), None
+    )
+    if isinstance(holder, DelayedExchange):
+        if (message := holder.schedule.get(ref.number)) is not None:
+            is_cancellable = message.properties.message_id != SCHEDULE_ID
+            return is_cancellable and _cancel_timed(holder, ref.number)
+    elif holder is not None and (entry := _waiting_entry(holder, ref.number)) is not None:
+        if operation == "retry":
+            return _retry(parts, entry)
+        if operation == "cancel" and id_of(entry) == SCHEDULE_ID:
+            return False  # the workers would send the run again
+        check_purge(holder)
+        return remove_entry(entry)
+    elif holder is not None and holder is parts.work:
+
+        def is_selected(entry: Entry) -> bool:
+            return entry.queue is holder and entry.seq == ref.number
+
+        if any(map(is_selected, parts.vhost.unacked_entries())):
+            return cancel_runs(parts.vhost, parts.name, is_selected) > 0
+    raise Gone(
+        "the job has changed its state or the broker has restarted since it was listed, so "
+        "nothing was changed"
+    )
+
+
+def _waiting_entry(queue: BaseQueue, number: int) -> Entry | None:
+    if (seen := find(queue, number)) is not None:
+        return seen.entry
+    postponed = (entry for entry, _ in queue.vhost.dead_letters.postponed)
+    return next((each for each in postponed if each.queue is queue and each.seq == number), None)
+
+
+def _retry(parts: JobQueue, entry: Entry) -> bool:
+    target = partial(to_work_queue, parts.vhost, parts.name)
+    move = Move(parts.vhost, entry.queue, target, [entry.seq])
+    move.step()
+    if move.moved.left:
+        raise PreconditionFailed(f"cannot retry the job: {', '.join(move.moved.left)}")
+    return True
+
+
+def _cancel_timed(timer: DelayedExchange, arrival: int) -> bool:
+    if (message := timer.schedule.get(arrival)) is not None:
+        timer.cancel(message, arrival)
+    return message is not None
+
+
+def purge_up_to(
+    vhost: VHost, queue: str, state: JobState, bounds: Sequence[Ref], limit: int
+) -> Steps[int]:
+    """Delete up to `limit` jobs of a state, but none that has arrived after `bounds`.
+
+    Raises `Gone` if none of the bounds applies.
+    """
+    parts = JobQueue.find(vhost, queue)
+    holders = parts.holders(state)
+    last = {each.incarnation: each.number for each in bounds}
+    if not any(each.incarnation in last for each in holders):
+        raise Gone(
+            f"queue '{parts.name}' has been declared anew or the broker has restarted since its "
+            "jobs were counted, so nothing was changed"
+        )
+    is_unchanged = {last_ref(each) for each in holders} <= set(map(str, bounds))
+    if is_unchanged and parts.counts()[state] <= limit:
+        return purge_jobs(parts, [state])
+    count = 0
+    for holder in holders:
+        for is_removed in _removals(parts, state, holder, last.get(holder.incarnation, 0)):
+            if (count := count + is_removed) == limit:
+                return count
+            yield
+    return count
+
+
+def _removals(parts: JobQueue, state: JobState, holder: Holder, last: int) -> Iterator[bool]:
+    """Examine one job at a time, and yield whether it was removed."""
+    if isinstance(holder, DelayedExchange):
+        since = 0, 0
+        while keys := list(islice(holder.schedule.keys_from(since), BATCH_SIZE)):
+            for due, arrival in keys:
+                yield arrival <= last and _cancel_timed(holder, arrival)
+                since = due, arrival + 1
+        return
+    check_purge(holder)
+    for batch in (staged_entries if holder in parts.places else queued_entries)(holder):
+        for entry in batch:
+            is_retrying = isinstance(holder, QuorumQueue) and entry in holder.delayed
+            has_state = holder is not parts.work or is_retrying == (state == "retrying")
+            yield has_state and entry.seq <= last and remove_entry(entry)
