@@ -120,7 +120,7 @@ export class Body {
   }
 
   // `download` saves the raw body, and is optional.
-  show(download) {
+  show(download, title = "Body") {
     const { text, error, truncated } = this.content;
     const action = (title, onclick) => button(title, onclick, "small quiet");
     const copy = () =>
@@ -134,7 +134,7 @@ export class Body {
       h(
         "div",
         { class: "part-head" },
-        h("h3", null, "Body"),
+        h("h3", null, title),
         h("span", { class: "muted" }, this.description()),
         h(
           "span",

@@ -20,11 +20,14 @@ const state = (each) => each.state && badge(each.state, STATE_KINDS[each.state])
 const rateOf = (name) => (each) => rateCell(each.message_stats?.[`${name}_details`]?.rate);
 
 // The name that the client gave to its connection, above the connection's address.
-function connectionLink(address, given) {
+export function connectionLink(address, given) {
   const href = viewUrl("connections", address);
   if (!given) return nameLink(address, href);
   return [nameLink(given, href), h("div", { class: "hint" }, nameText(address))];
 }
+
+// Returns the given names of the connections by address. The view must watch `NAMES`.
+export const givenNames = (page) => new Map((page.data(NAMES) ?? []).map((each) => [each.name, givenName(each)]));
 
 export const connectionCell = (each) => connectionLink(each.name, givenName(each));
 
@@ -96,7 +99,7 @@ function publishRate(channel) {
 }
 
 function channelList(page) {
-  const names = new Map((page.data(NAMES) ?? []).map((each) => [each.name, givenName(each)]));
+  const names = givenNames(page);
   const owner = ({ connection_details: it }) => it?.name && connectionLink(it.name, names.get(it.name));
   return new List({
     apiPath: "channels",

@@ -8,10 +8,15 @@ const MAX_WORK = 30_000;
 // A `Worker` publishes its dead letters itself, so only the name identifies their queue.
 export const WORKER_SUFFIX = ".dead";
 
+const JOB_DELAY_QUEUE = /\.(delay|retry)\.|^celery_delayed_/; // of a `Worker` or of Celery
+
 export const exchangeId = (name) => `exchange ${name}`;
 export const queueId = (name) => `queue ${name}`;
 // `kind` is "binding", "alternate" or "dead-letter".
 export const edgeId = (kind, from, to) => `${kind}\n${from}\n${to}`;
+
+const hasHadConsumers = ({ consumers, message_stats: stats }) => Boolean(consumers || stats?.deliver || stats?.deliver_no_ack);
+const hasLostMessages = ({ name, messages, message_stats: stats }) => stats?.publish > messages && !JOB_DELAY_QUEUE.test(name);
 
 function append(lists, key, value) {
   if (lists.has(key)) lists.get(key).push(value);
@@ -114,8 +119,7 @@ export class Routes {
   // Returns whether a queue only holds messages until they expire, as in a retry with a delay. No client has
   // consumed from it, and it has a TTL or (for per-message TTLs) its dead letters go to a queue with consumers.
   isDelayQueue(queue) {
-    const { deliver, deliver_no_ack: autoAcked } = queue.message_stats ?? {};
-    if (queue.consumers || deliver || autoAcked || !queue.settings.has("dead-letter-exchange")) return false;
+    if (hasHadConsumers(queue) || !queue.settings.has("dead-letter-exchange")) return false;
     if (queue.settings.has("message-ttl")) return true;
     return this.deadLetterRoutes(queue).some((route) => {
       route.hasConsumers ??= [...route.keys()].some((name) => this.queues.get(name)?.consumers);
@@ -128,15 +132,26 @@ export class Routes {
     return this.queues.get(queue.name + WORKER_SUFFIX);
   }
 
+  // Returns whether a queue is the dead-letter queue of a `Worker`, and not the work queue's own dead-letter target.
+  holdsFailedJobs({ name }) {
+    const work = name.endsWith(WORKER_SUFFIX) && this.queues.get(name.slice(0, -WORKER_SUFFIX.length));
+    return Boolean(work) && !this.deadLetterRoutes(work).some((route) => route.has(name));
+  }
+
   // Returns whether a queue is a final destination of dead letters.
   isDeadLetterQueue(queue) {
     if (queue.name.endsWith(WORKER_SUFFIX) && this.queues.has(queue.name.slice(0, -WORKER_SUFFIX.length))) return true;
     if (!this.deadLetterQueues) {
-      const sources = [...this.queues.values()].filter((each) => !this.isDelayQueue(each));
-      const routes = new Set(sources.flatMap((each) => this.deadLetterRoutes(each)));
-      this.deadLetterQueues = new Set([...routes].flatMap((route) => [...route.keys()]));
+      const targetsOf = (isSource) => {
+        const routes = new Set([...this.queues.values()].filter(isSource).flatMap((each) => this.deadLetterRoutes(each)));
+        return new Set([...routes].flatMap((route) => [...route.keys()]));
+      };
+      this.deadLetterQueues = targetsOf((each) => !this.isDelayQueue(each));
+      this.expiryTargets = targetsOf(hasLostMessages);
     }
-    return this.deadLetterQueues.has(queue.name) && !queue.settings.has("dead-letter-exchange");
+    // A work queue that has not had a consumer yet looks like a delay queue, but nothing consumes from its target either.
+    const isTarget = this.deadLetterQueues.has(queue.name) || (this.expiryTargets.has(queue.name) && !hasHadConsumers(queue));
+    return isTarget && !queue.settings.has("dead-letter-exchange");
   }
 
   // Returns whether a queue is bound only to alternate exchanges.

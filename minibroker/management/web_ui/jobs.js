@@ -1,104 +1,115 @@
-// A work queue's jobs by state, wherever they wait, with the actions that each state allows.
+// A work queue's jobs by state, wherever they wait. A job's row opens to its details and actions.
 
 import { call, path } from "./api.js";
-import { button, confirm, nameText, table } from "./components.js";
+import { actionButton, button, confirm, definitionList } from "./components.js";
+import { WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, h } from "./dom.js";
-import { dateText, summary } from "./message_parts.js";
+import { stringifyJson } from "./json.js";
+import { MessageDetail, section } from "./message_detail.js";
+import { MessageList } from "./message_list.js";
+import { dateText, etaText } from "./message_parts.js";
+import { queueSource } from "./messages.js";
+import { Pages } from "./pages.js";
 
 const PAGE_SIZE = 10;
-const TITLES = { delayed: "Delayed", ready: "Ready", running: "Running", retrying: "Retrying", done: "Done", failed: "Failed" };
+const PROGRESS_INTERVAL = 1000; // milliseconds between the reloads of running jobs, whose progress changes no counter
+const SCHEDULE_ID = "minibroker-schedule";
+export const TITLES = { delayed: "Delayed", ready: "Ready", running: "Running", retrying: "Retrying", done: "Done", failed: "Failed" };
 const BY_INTEREST = ["failed", "retrying", "delayed", "running", "ready", "done"]; // the first state with jobs is shown
-const CHANGES = {
-  cancel: { done: "cancelled", obstacle: "it is no longer waiting, or a consumer has it" },
-  retry: { done: "retried", obstacle: "it is no longer among the failed jobs" },
-  discard: { done: "discarded", obstacle: "it is no longer among the failed jobs" },
-};
+const NOTE_TITLES = { delayed: "Due", retrying: "Due", running: "Progress" };
+const RESULTS = { cancel: "cancelled", retry: "retried", discard: "discarded" };
 
-// MiniBroker 0.4 reports only its delayed jobs.
-const countsOf = (queue) => queue.job_counts ?? (queue.delayed_jobs ? { delayed: queue.delayed_jobs } : null);
+const nameOf = ({ id }) => (id ? `job ${id}` : "this job");
+const dueText = ({ localDue }) => (localDue > Date.now() ? `in ${duration(localDue - Date.now())}` : "due now");
+const progressText = ({ progress }) => (progress === null ? null : stringifyJson(progress));
+
+export const ruleText = ({ rule, timezone }) => [h("code", null, rule), h("span", { class: "muted" }, ` ${timezone}`)];
+
+function jobSection(job) {
+  return section(
+    "Job",
+    definitionList([
+      ["State", job.state],
+      ["Failed attempts", job.attempts ? count(job.attempts) : null],
+      ["Due", job.due_at === undefined ? null : `${dateText(job.due_at)} (${dueText(job)})`],
+      ["Progress", job.progress === null ? null : h("code", null, progressText(job))],
+    ]),
+  );
+}
 
 export class Jobs {
   constructor(page, vhost, queue) {
-    this.page = page;
+    Object.assign(this, { page, vhost, queue });
     this.apiPath = path("queues", vhost, queue);
+    this.query = "";
+    this.schedule = null;
+    this.ticks = 0; // of the timer for progress
+    this.timer = null;
     this.state = null;
-    this.rows = null;
-    this.cursors = [null]; // the cursor of each page, up to the current one
-    this.next = null;
-    this.error = null;
-    this.stamp = null; // the queue's counters when the rows were loaded
-    this.isLoading = false;
-  }
-
-  async load() {
-    const { state, cursors } = this;
-    this.isLoading = true;
-    try {
-      const fields = { state, count: PAGE_SIZE, truncate: 0, decode: "summary", after: cursors.at(-1) };
-      const found = await call("POST", `${this.apiPath}/jobs`, fields);
-      const now = Date.now(); // the broker's clock may differ
-      if (cursors === this.cursors) {
-        this.rows = found.messages.map((each) => ({ ...each, id: each.properties.message_id, localDue: now + each.due_in }));
-        [this.next, this.error] = [found.next, null];
-      }
-    } catch (error) {
-      this.error = error.message;
-    }
-    this.isLoading = false;
-    this.page.refresh();
-  }
-
-  reload(cursors = this.cursors) {
-    [this.cursors, this.next, this.stamp] = [cursors, null, null];
-    this.page.refresh();
   }
 
   select(state) {
-    [this.state, this.rows, this.error] = [state, null, null];
-    this.reload([null]);
-  }
-
-  async change(verb, id) {
-    const { done, obstacle } = CHANGES[verb];
-    const result = await call("POST", `${this.apiPath}/${verb}`, { message_id: id });
-    this.reload();
-    if (result[done]) this.page.notify(`Job ${id} was ${done}.`);
-    else this.page.notify(`Job ${id} was not ${done}: ${obstacle}.`, "bad");
-  }
-
-  purge(total) {
-    const { state } = this;
-    confirm(`Delete ${count(total, `${state} job`)}?`, "Delete the jobs", async () => {
-      const result = await call("POST", `${this.apiPath}/purge-jobs`, { state });
-      this.reload([null]);
-      this.page.notify(`Deleted ${count(result.count, "job")}.`);
-    });
-  }
-
-  actions({ id, state }) {
-    if (!id || state === "running" || state === "done") return null;
-    const confirmed = (verb, title) => button(`${title} job …`, () => confirm(`${title} job ${id}?`, "Remove the job", () => this.change(verb, id)), "small");
-    if (state !== "failed") return confirmed("cancel", "Cancel");
-    const retry = () => this.change("retry", id).catch((error) => this.page.notify(error.message, "bad"));
-    return [button("Retry job", retry, "small"), confirmed("discard", "Discard")];
-  }
-
-  table() {
-    const { rows, state } = this;
-    const due = (row) => [dateText(row.due_at), h("div", { class: "muted" }, row.localDue > Date.now() ? `in ${duration(row.localDue - Date.now())}` : "due now")];
-    const error = (row) => row.error && h("div", { class: "summary" }, h("span", { class: "result-note result-bad", title: row.traceback ?? row.error }, row.error));
-    return table({
+    const list = new MessageList(this.page, {
       label: `${TITLES[state]} jobs`,
-      rows,
-      stacked: true,
-      empty: this.cursors.length > 1 ? "No more jobs." : `No ${state} jobs.`,
-      columns: [
-        (state === "delayed" || state === "retrying") && { title: "Due", cell: due, class: "nowrap" },
-        { title: "Message ID", cell: (row) => row.id && h("code", null, nameText(row.id)) },
-        { title: state === "done" ? "Result" : "Body", cell: (row) => [h("div", { class: "summary" }, summary(row)), error(row)], class: "grow" },
-        rows.some((row) => row.attempts) && { title: "Attempts", cell: (row) => count(row.attempts), number: true },
-        { title: "", cell: (row) => this.actions(row), class: "actions" },
-      ].filter(Boolean),
+      noun: "job",
+      layout: "job-list",
+      titles: { state: "Message ID", summary: state === "done" ? "Result" : "Body", route: NOTE_TITLES[state] ?? "", size: "Attempts" },
+      describe: (job) => ({
+        id: job.id ?? job.number,
+        key: job.ref,
+        revision: progressText(job),
+        state: h("code", { title: job.id }, job.id ?? ""),
+        route: job.due_at === undefined ? progressText(job) : h("span", { title: dateText(job.due_at) }, dueText(job)),
+        size: job.attempts ? count(job.attempts) : "",
+      }),
+      detail: (job) => new MessageDetail(this.page, this.vhost, this.sourceOf(job)),
+    });
+    const fetch = (range, options) => this.fetch({ ...range, state, query: this.query, decode: "full" }, options);
+    this.pages = new Pages(this.page, { noun: "job", size: PAGE_SIZE, list, fetch, isLive: state === "running" });
+    this.state = state;
+  }
+
+  async fetch(fields, options) {
+    const found = await call("POST", `${this.apiPath}/jobs`, { ...fields, truncate: 0 }, { exact: true, ...options });
+    if ("schedule" in found && !fields.query) this.schedule = found.schedule;
+    const now = Date.now(); // the broker's clock may differ
+    return { ...found, messages: found.messages.map((each) => ({ ...each, id: each.properties.message_id, localDue: now + each.due_in })) };
+  }
+
+  sourceOf({ ref, state }) {
+    const { page, vhost, pages } = this;
+    return {
+      ...(state === "failed" && queueSource(page, vhost, this.queue + WORKER_SUFFIX, ref, pages)),
+      load: async () => pages.rows.find((each) => each.ref === ref) ?? null,
+      goneText: `This job is no longer ${state}.`,
+      bodyTitle: state === "done" ? "Result" : "Body",
+      section: jobSection,
+      actions: (job) => this.actions(job),
+    };
+  }
+
+  async change(verb, job) {
+    const result = await this.pages.change(() => call("POST", `${this.apiPath}/${verb}`, { ref: job.ref }));
+    if (result?.[RESULTS[verb]]) this.page.notify(`${job.id ? `Job ${job.id}` : "The job"} was ${RESULTS[verb]}.`, "ok");
+    else if (result) this.page.notify("The job was not cancelled, because it is running in a handler without keep=.", "bad");
+  }
+
+  actions(job) {
+    const confirmed = (verb, title) => button(`${title} job …`, () => confirm(`${title} ${nameOf(job)}?`, "Remove the job", () => this.change(verb, job)), "small");
+    const retry = this.page.may("write", this.vhost, "") && actionButton(this.page, "Retry job", () => this.change("retry", job), "small");
+    if (job.state === "failed") return [retry, confirmed("discard", "Discard")];
+    const isNextRun = job.id === SCHEDULE_ID && job.state !== "running"; // the workers would send it again
+    return job.state !== "done" && !isNextRun && confirmed("cancel", "Cancel");
+  }
+
+  async purge() {
+    const { state, pages } = this;
+    const { counts, last_refs: bounds } = await this.fetch({ state, count: 1 });
+    if (!counts[state]) throw new Error(`Queue ${this.queue} has no ${state} jobs.`);
+    confirm(`Delete ${count(counts[state], `${state} job`)}?`, "Delete the jobs", async () => {
+      const result = await pages.change(() => call("POST", `${this.apiPath}/purge-jobs`, { state, up_to: bounds, limit: counts[state] }));
+      if (result) this.page.notify(`Deleted ${count(result.count, "job")}.`, "ok");
+      pages.goTo([null]);
     });
   }
 
@@ -106,39 +117,48 @@ export class Jobs {
     const tab = ([state, total]) =>
       h(
         "button",
-        { type: "button", class: state === "failed" && total > 0 && "danger", "aria-pressed": String(state === this.state), onclick: () => this.select(state) },
+        { type: "button", class: state === "failed" && total > 0 && "danger", "aria-pressed": String(state === this.state), onclick: () => this.page.setQuery({ jobs: state }) },
         `${TITLES[state]} (${count(total)})`,
       );
     return h("div", { class: "message-tabs", role: "group", "aria-label": "Jobs to show" }, Object.entries(counts).map(tab));
   }
 
-  // `queue` is the queue as the API reports it. Only a worker's queue has this section.
-  show(queue) {
-    const counts = countsOf(queue);
-    if (!counts) return null;
-    this.state ??= BY_INTEREST.find((state) => counts[state]) ?? null;
-    const stamp = JSON.stringify([counts, queue.message_stats?.publish, queue.message_stats?.ack]);
-    if (this.state && stamp !== this.stamp && !this.isLoading) {
-      this.stamp = stamp;
-      this.load();
-    }
-    const { cursors, next, state } = this;
-    const canPurge = Boolean(queue.job_counts) && state !== "running" && counts[state] > 0;
+  searchField() {
+    const oninput = (event) => {
+      this.query = event.target.value;
+      this.pages.goTo([null]);
+    };
+    return h("input", { key: "search", type: "search", placeholder: "Search IDs, bodies, errors", "aria-label": "Search jobs", autocomplete: "off", spellcheck: "false", oninput });
+  }
+
+  followProgress() {
+    this.timer ??= setTimeout(() => {
+      this.timer = null;
+      this.ticks += 1;
+      this.page.refresh();
+    }, PROGRESS_INTERVAL);
+  }
+
+  // `counts` has the number of jobs in each state, and `stamp` changes with the work queue's messages.
+  show(counts, stamp) {
+    const chosen = this.page.query.get("jobs");
+    const state = Object.hasOwn(TITLES, chosen) ? chosen : (this.state ?? BY_INTEREST.find((each) => counts[each]) ?? "failed");
+    if (state !== this.state) this.select(state);
+    const { query, schedule } = this;
+    const total = counts[state] ?? 0;
+    if (state === "running" && total > 0) this.followProgress();
+    this.pages.follow(JSON.stringify([counts, stamp, this.ticks]));
     return h(
       "section",
-      { class: "jobs" },
-      h("div", { class: "bar section-head" }, h("h2", null, state ? `${TITLES[state]} jobs (${count(counts[state])})` : "Jobs"), this.tabs(counts)),
-      this.error && h("p", { class: "error", role: "alert" }, `Cannot load the jobs: ${this.error} `, button("Retry", () => this.reload(), "small")),
-      // The key resets the scroll position for each page.
-      this.rows && h("div", { key: `${state} ${cursors.length}` }, this.table()),
-      (cursors.length > 1 || next !== null || canPurge) &&
-        h(
-          "div",
-          { class: "bar", key: "pages" },
-          cursors.length > 1 && button("Earlier jobs", () => this.reload(cursors.slice(0, -1))),
-          next !== null && button("Later jobs", () => this.reload([...cursors, next])),
-          canPurge && button(`Delete all ${state} jobs …`, () => this.purge(counts[state]), "danger"),
-        ),
+      { class: "jobs", key: "jobs" },
+      h("div", { class: "bar section-head" }, h("h2", null, `${TITLES[state]} jobs (${count(total)})`), this.searchField(), this.tabs(counts)),
+      schedule && h("p", { class: "schedule", key: "schedule" }, "Schedule ", ruleText(schedule), `, next run at ${etaText(schedule.next_run)}`),
+      this.pages.show({
+        total,
+        emptyText: query && total > 0 ? `No ${state} jobs match.` : `No ${state} jobs.`,
+        // While a search narrows the list, "all" would include hidden jobs.
+        actions: state !== "running" && total > 0 && !query && actionButton(this.page, `Delete all ${state} jobs …`, () => this.purge(), "danger end"),
+      }),
     );
   }
 }

@@ -8,6 +8,7 @@ import { definitions } from "./definitions.js";
 import { h, show } from "./dom.js";
 import { exchange, exchanges } from "./exchanges.js";
 import { message, messages } from "./history.js";
+import { jobQueues } from "./job_queues.js";
 import { Login } from "./login.js";
 import { overview } from "./overview.js";
 import { button, callout, emptyState, form, loading, nameText } from "./components.js";
@@ -25,6 +26,7 @@ const VIEWS = {
   "": { all: overview, title: "Overview", icon: "overview" },
   messages: { all: messages, one: message, title: "Messages", icon: "messages", right: "read" },
   queues: { all: queues, one: queue, title: "Queues", icon: "queues" },
+  jobs: { all: jobQueues, title: "Jobs", icon: "check" },
   exchanges: { all: exchanges, one: exchange, title: "Exchanges", icon: "exchanges" },
   try: { all: routingTest, title: "Test routing", icon: "routing" },
   connections: { all: connections, one: connection, title: "Connections", icon: "connections" },

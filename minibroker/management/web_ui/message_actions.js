@@ -1,7 +1,7 @@
 // The actions on a queue's messages: copy, move, requeue, delete and purge.
 
-import { call } from "./api.js";
-import { button, callout, confirm, dialogForm, nameText, table } from "./components.js";
+import { call, path } from "./api.js";
+import { actionButton, button, callout, confirm, dialogForm, nameText, table } from "./components.js";
 import { count, h } from "./dom.js";
 
 function resultText({ count: done, left = [], targets = [] }, pastTense) {
@@ -13,33 +13,35 @@ function resultText({ count: done, left = [], targets = [] }, pastTense) {
 const allOf = (number) => `${number === 1 ? "" : "all "}${count(number, "message")}`;
 
 export class MessageActions {
-  // `apiPath` is the queue's, and `changed()` is called after an action.
-  constructor(page, queue, apiPath, changed) {
-    Object.assign(this, { page, queue, apiPath, changed });
-    this.selected = new Set(); // message numbers
+  // `pages` is the list that the actions change.
+  constructor(page, vhost, queue, pages) {
+    Object.assign(this, { page, vhost, queue, pages });
+    this.apiPath = path("queues", vhost, queue);
+    this.selected = new Set(); // refs, which stay selected on other pages and after their messages have left
     this.generation = 0; // counts the selection changes that were not made with a checkbox
   }
 
-  // A button that opens a dialog about the selected messages, or all that are ready or held at that moment.
-  // The selection is fixed by the click: if it emptied later, the action would apply to all messages.
-  actionButton(title, question, kind) {
-    const movable = (queue) => queue.messages_ready + (queue.messages_dlx ?? 0);
-    const ask = async () => {
-      const numbers = this.selected.size ? [...this.selected] : undefined;
-      const amount = numbers ? count(numbers.length, "message") : allOf(movable(await call("GET", this.apiPath)));
-      if (!document.querySelector("dialog[open]")) await question(amount, numbers); // ignore a double click
-    };
-    return button(title, () => ask().catch((error) => this.page.notify(error.message, "bad")), kind);
+  // Returns the words and the request fields for the selected messages, or else for those that are ready or held now.
+  async selection() {
+    if (this.selected.size) return [count(this.selected.size, "message"), { numbers: [...this.selected] }];
+    const queue = await call("GET", this.apiPath);
+    const limit = queue.messages_ready + (queue.messages_dlx ?? 0);
+    if (limit === 0) throw new Error(`Queue ${this.queue} has no ready messages.`);
+    return [allOf(limit), { up_to: queue.last_ref, limit }];
+  }
+
+  // A button that opens a dialog about the selection at the time of the click.
+  dialogButton(title, question, kind) {
+    return actionButton(this.page, title, async () => question(...(await this.selection())), kind);
   }
 
   async act(verb, pastTense, body) {
-    const response = await call("POST", `${this.apiPath}/${verb}`, body);
-    this.page.notify(resultText(response, pastTense), response.left?.length ? "warn" : "ok");
+    const response = await this.pages.change(() => call("POST", `${this.apiPath}/${verb}`, body));
+    if (response) this.page.notify(resultText(response, pastTense), response.left?.length ? "warn" : "ok");
     this.select([]);
-    this.changed();
   }
 
-  send(verb, amount, numbers) {
+  send(verb, amount, selection) {
     const isCopy = verb === "copy";
     dialogForm({
       title: `${isCopy ? "Copy" : "Move"} ${amount} from ${this.queue}`,
@@ -52,26 +54,18 @@ export class MessageActions {
       act: ({ to, exchange, routing_key: key }) => {
         if (!to === !exchange) throw new Error("Enter either a queue or an exchange.");
         const target = to ? { to } : { exchange, ...(key && { routing_key: key }) };
-        return this.act(verb, isCopy ? "copied" : "moved", { ...target, numbers });
+        return this.act(verb, isCopy ? "copied" : "moved", { ...target, ...selection });
       },
     });
   }
 
-  remove(amount, numbers) {
-    const text = `Delete ${amount} from ${this.queue}?`;
-    confirm(text, "Delete", async () => {
-      if (numbers) await this.act("delete", "deleted", { numbers });
-      else {
-        await call("DELETE", `${this.apiPath}/contents`);
-        this.page.notify(`Purged ${this.queue}.`, "ok");
-        this.changed();
-      }
-    });
+  remove(amount, selection) {
+    confirm(`Delete ${amount} from ${this.queue}?`, "Delete", () => this.act("delete", "deleted", selection));
   }
 
-  async requeue(amount, numbers) {
-    const plan = await call("POST", `${this.apiPath}/requeue-plan`, { numbers });
-    if (document.querySelector("dialog[open]")) return; // a double click
+  async requeue(amount, selection) {
+    const plan = await this.pages.change(() => call("POST", `${this.apiPath}/requeue-plan`, selection));
+    if (!plan) return this.select([]);
     const columns = [
       { title: "Target queue", cell: (each) => nameText(each.queue) },
       { title: "Messages", number: true, cell: (each) => each.count },
@@ -85,50 +79,49 @@ export class MessageActions {
       ],
       fields: [],
       action: "Requeue",
-      act: () => this.act("requeue", "requeued", { numbers }),
+      act: () => this.act("requeue", "requeued", selection),
     });
   }
 
-  checkbox({ number }) {
+  checkbox({ number, ref }) {
     const onchange = (event) => {
-      if (event.target.checked) this.selected.add(number);
-      else this.selected.delete(number);
+      if (event.target.checked) this.selected.add(ref);
+      else this.selected.delete(ref);
       this.page.refresh();
     };
     // A checkbox ignores its `checked` attribute once it has been clicked, so a new key replaces it.
     const key = `checkbox ${this.generation}`;
-    return h("label", null, h("input", { key, type: "checkbox", checked: this.selected.has(number), "aria-label": `Select message ${number}`, onchange }));
+    return h("label", null, h("input", { key, type: "checkbox", checked: this.selected.has(ref), "aria-label": `Select message ${number}`, onchange }));
   }
 
-  select(numbers) {
-    this.selected = new Set(numbers);
+  select(refs) {
+    this.selected = new Set(refs);
     this.generation += 1;
     this.page.refresh();
   }
 
-  purgeButton() {
-    return this.actionButton(this.selected.size ? "Delete …" : "Purge …", (...chosen) => this.remove(...chosen), "danger");
-  }
-
   // While a search narrows the list, actions require a selection: "all" would include hidden messages.
-  show(rows, isFiltered) {
+  show(queue, rows, isFiltered) {
     const { size } = this.selected;
-    const isAllSelected = rows.every((each) => this.selected.has(each.number));
+    const refs = rows.map((each) => each.ref);
+    const hidden = size - refs.filter((each) => this.selected.has(each)).length;
     const hint = isFiltered ? "Select messages to copy, move or delete them." : "No selection: actions apply to all messages.";
+    const [mayRemove, maySend] = [queue.type !== "stream", this.page.may("write", this.vhost)];
+    const mayRequeue = mayRemove && this.page.may("write", this.vhost, "") && rows.some((each) => each.origin);
     return h(
       "div",
       { class: "bar selection-bar", key: "actions" },
       h(
         "fieldset",
         { class: "message-actions", disabled: isFiltered && size === 0 },
-        this.actionButton("Copy …", (...chosen) => this.send("copy", ...chosen)),
-        this.actionButton("Move …", (...chosen) => this.send("move", ...chosen)),
-        rows.some((each) => each.origin) && this.actionButton("Requeue …", (...chosen) => this.requeue(...chosen)),
-        this.purgeButton(),
+        maySend && this.dialogButton("Copy …", (...chosen) => this.send("copy", ...chosen)),
+        maySend && mayRemove && this.dialogButton("Move …", (...chosen) => this.send("move", ...chosen)),
+        mayRequeue && this.dialogButton("Requeue …", (...chosen) => this.requeue(...chosen)),
+        mayRemove && this.dialogButton(size ? "Delete …" : "Purge …", (...chosen) => this.remove(...chosen), "danger"),
       ),
-      h("span", { class: "muted" }, size ? `${size} selected` : hint),
-      rows.length > 0 &&
-        button(isAllSelected ? "Select none" : "Select this page", () => this.select(isAllSelected ? [] : rows.map((each) => each.number)), "small end"),
+      h("span", { class: "muted" }, size ? `${size} selected${hidden ? `, ${hidden} not in this list` : ""}` : hint),
+      size > 0 && button("Select none", () => this.select([]), "small end"),
+      size - hidden < rows.length && button("Select this page", () => this.select([...this.selected, ...refs]), "small end"),
     );
   }
 }

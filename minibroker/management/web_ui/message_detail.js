@@ -1,6 +1,6 @@
 // An open message, from the history or from a queue: its body, timeline, properties and headers.
 
-import { ApiError, call, getBlob, path } from "./api.js";
+import { call, getBlob, path } from "./api.js";
 import { Body } from "./bodies.js";
 import { button, definitionList, nameText, routingKey, writeTable } from "./components.js";
 import { count, duration, h, viewUrl } from "./dom.js";
@@ -23,7 +23,7 @@ const DEATH_REASONS = new Map([
   ["delivery_limit", "Exceeded the delivery limit of"],
 ]);
 
-const section = (title, ...content) => h("section", { key: title }, h("div", { class: "part-head" }, h("h3", null, title)), content);
+export const section = (title, ...content) => h("section", { key: title }, h("div", { class: "part-head" }, h("h3", null, title)), content);
 const isBodyMissing = ({ refusal, resendable, preview }) => Boolean(refusal) && !resendable && !preview;
 const code = (text) => h("code", null, text);
 
@@ -197,7 +197,9 @@ function save(blob, name) {
 // - `load()` resolves to the message, or to null if the broker no longer has it;
 // - `goneText` explains that case;
 // - `resend(message)` opens the dialog, unless `obstacle(message)` returns a reason against it;
-// - `rawBody()` resolves to the body's bytes, `url` is a permanent link, and both are optional.
+// - `rawBody()` resolves to the body's bytes, and `url` is a permanent link;
+// - `actions(message)` returns more buttons, `section(message)` a first section, and `bodyTitle` replaces "Body".
+// Only the first two are required.
 export class MessageDetail {
   constructor(page, vhost, source) {
     Object.assign(this, { page, vhost, source });
@@ -238,11 +240,13 @@ export class MessageDetail {
 
   // The reason why the loaded message cannot be resent, if there is one.
   get obstacle() {
-    return this.isGone ? this.source.goneText : this.source.obstacle(this.message);
+    return this.isGone ? this.source.goneText : this.source.obstacle?.(this.message);
   }
 
   resendButton(kind) {
-    return this.message && !this.obstacle && button("Edit and resend …", () => this.source.resend(this.message), kind);
+    const { message, source } = this;
+    const isOffered = message && source.resend && !this.obstacle && this.page.may("write", this.vhost);
+    return isOffered && button("Edit and resend …", () => source.resend(message), kind);
   }
 
   // On a page of its own (`isPage`), the message's actions are in the page's heading.
@@ -253,6 +257,7 @@ export class MessageDetail {
     const headers = headersOf(message);
     const deaths = headers.find(isDeathHistory);
     const journey = [
+      source.section?.(message),
       message.unroutable && unroutableSection(message, vhost),
       message.steps?.length > 0 && timeline(message),
       deaths && deathHistory(deaths.value, vhost),
@@ -263,7 +268,7 @@ export class MessageDetail {
     // A task has many headers, so its properties go into the other column.
     const content = [
       message.task && taskSection(message.task),
-      !isBodyMissing(message) && this.body.show(isComplete && (() => this.download())),
+      !isBodyMissing(message) && this.body.show(isComplete && (() => this.download()), source.bodyTitle),
       headersSection(headers.filter((each) => each !== deaths && !isTracebackHeader(each, message))),
       !message.task && properties,
     ];
@@ -278,6 +283,7 @@ export class MessageDetail {
         h(
           "div",
           { class: "bar message-bar", key: "actions" },
+          source.actions?.(message),
           this.resendButton("small"),
           source.url && h("a", { class: "button small quiet", href: source.url }, "Link to this message"),
         ),
@@ -289,16 +295,22 @@ export class MessageDetail {
 
 // Returns the detail of a message in the history.
 export function historyDetail(page, vhost, id) {
-  const apiPath = path("history", vhost, id);
+  let apiPath = path("history", vhost, id);
+  const send = (edits) =>
+    call("POST", `${apiPath}/resend`, edits).catch((error) => {
+      if (error.code !== "gone") throw error;
+      page.notify(`${error.message} Nothing was sent.`, "warn");
+    });
   return new MessageDetail(page, vhost, {
     async load() {
       try {
         const message = await call("GET", apiPath, undefined, { exact: true });
+        apiPath = path("history", vhost, message.ref); // the ID can mean another message after a restart
         if (!message.correlation_id) return message;
         const query = new URLSearchParams({ correlation_id: message.correlation_id, count: MAX_RELATED });
         return { ...message, related: await call("GET", `${path("history", vhost)}?${query}`) };
       } catch (error) {
-        if (error instanceof ApiError && error.status === 404) return null;
+        if ([404, 410].includes(error.status)) return null;
         throw error;
       }
     },
@@ -309,7 +321,7 @@ export function historyDetail(page, vhost, id) {
     ],
     obstacle: (message) =>
       !message.resendable && `This message cannot be resent, because the history ${isBodyMissing(message) ? "does not hold" : "holds only the beginning of"} its body.`,
-    resend: (message) => resendForm(page, message, `${apiPath}/resend`),
+    resend: (message) => resendForm(page, message, send),
     rawBody: () => getBlob(`${apiPath}/body`),
     url: viewUrl("messages", vhost, id),
     hasHistory: true,

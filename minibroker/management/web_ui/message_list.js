@@ -6,12 +6,27 @@ import { resultNote, summary } from "./message_parts.js";
 const POINTER_HOLD = 1500; // milliseconds for which rows stay in place after the pointer has moved
 const MOVES = new Map([["ArrowDown", 1], ["j", 1], ["ArrowUp", -1], ["k", -1]]);
 
+function routeCell(row, queues) {
+  const route = `${row.refusal ? "Sent" : "Published"} to ${exchangeName(row.exchange)} with routing key “${row.routing_key}”`;
+  const targets = row.exchange === "" && queues[0] === row.routing_key ? queues.slice(1) : queues;
+  return h(
+    "span",
+    { class: "row-route", title: queues.length ? `${route}. Queues: ${queues.join(", ")}` : route },
+    row.exchange !== "" && h("span", { class: "muted" }, row.exchange, row.routing_key && " · "),
+    h("span", { class: "mono" }, row.routing_key),
+    row.outcome === "unroutable" && h("span", { class: "muted" }, " → no queue"),
+    targets.length > 0 && h("span", { class: "muted" }, ` → ${targets.join(", ")}`),
+  );
+}
+
 export class MessageList {
-  // `describe(row)` returns {id, revision, lead, state, queues}: `lead` is the row's first cell, and
-  // a change of `revision` reloads the open message. `detail(row)` returns a `MessageDetail`.
-  constructor(page, { label, leadTitle, stateTitle, describe, detail }) {
-    Object.assign(this, { page, label, leadTitle, stateTitle, describe, detail });
-    this.open = new Map(); // the `MessageDetail` of each open row, by id
+  // `describe(row)` returns {id, key, revision, queues}, and the cells {lead, state, route, size}, of which the last two have
+  // defaults. `key` identifies the row if `id` can repeat, and a change of `revision` reloads the open message.
+  // `detail(row)` returns a `MessageDetail`. `titles` names the cells, and `layout` is a class of the list.
+  constructor(page, { label, noun = "message", titles, layout = titles.lead ? "" : "untimed", describe, detail }) {
+    Object.assign(this, { page, label, noun, layout, describe, detail });
+    this.titles = { summary: "Message", route: "Route", size: "Size", ...titles };
+    this.open = new Map(); // the `MessageDetail` of each open row, by key
     this.element = null;
     this.pointerTimer = null;
   }
@@ -55,60 +70,52 @@ export class MessageList {
     }
   }
 
-  toggle(id, row) {
-    if (!this.open.delete(id)) this.open.set(id, this.detail(row));
+  toggle(key, row) {
+    if (!this.open.delete(key)) this.open.set(key, this.detail(row));
     this.page.refresh();
   }
 
   item(row) {
-    const { id, revision, lead, state, queues = [] } = this.describe(row);
-    const detail = this.open.get(id);
+    const { id, key = id, revision, lead, state, queues = [], ...cells } = this.describe(row);
+    const detail = this.open.get(key);
     detail?.follow(revision);
     const onclick = (event) => {
       const isSelectingText = !event.target.closest("button") && event.currentTarget.contains(getSelection().anchorNode) && !getSelection().isCollapsed;
-      if (!event.target.closest("label") && !isSelectingText) this.toggle(id, row);
+      if (!event.target.closest("label") && !isSelectingText) this.toggle(key, row);
     };
     const hasError = Boolean(row.failure || row.refusal);
-    const route = `${row.refusal ? "Sent" : "Published"} to ${exchangeName(row.exchange)} with routing key “${row.routing_key}”`;
-    const targets = row.exchange === "" && queues[0] === row.routing_key ? queues.slice(1) : queues;
+    const domId = `${this.noun}-${key}`;
     return h(
       "li",
-      { key: id, class: detail ? "message-item open" : "message-item" },
+      { key, class: detail ? "message-item open" : "message-item" },
       h(
         "div",
         { class: "message-row", onclick },
         h("button", {
           type: "button",
           class: "row-toggle",
-          "aria-label": `Open message ${id}`,
-          "aria-describedby": `state-${id} summary-${id}`,
+          "aria-label": `Open ${this.noun} ${id}`,
+          "aria-describedby": `${domId}-state ${domId}-summary`,
           "aria-expanded": String(Boolean(detail)),
         }),
         h("span", { class: "row-lead" }, lead),
-        h("span", { class: "row-state", id: `state-${id}` }, state),
-        h("span", { class: "row-summary", id: `summary-${id}` }, h("span", { class: "summary" }, summary(row), !hasError && resultNote(row)), hasError && resultNote(row)),
-        h(
-          "span",
-          { class: "row-route", title: queues.length ? `${route}. Queues: ${queues.join(", ")}` : route },
-          row.exchange !== "" && h("span", { class: "muted" }, row.exchange, row.routing_key && " · "),
-          h("span", { class: "mono" }, row.routing_key),
-          row.outcome === "unroutable" && h("span", { class: "muted" }, " → no queue"),
-          targets.length > 0 && h("span", { class: "muted" }, ` → ${targets.join(", ")}`),
-        ),
-        h("span", { class: "row-size" }, size(row.payload_bytes)),
+        h("span", { class: "row-state", id: `${domId}-state` }, state),
+        h("span", { class: "row-summary", id: `${domId}-summary` }, h("span", { class: "summary" }, summary(row), !hasError && resultNote(row)), hasError && resultNote(row)),
+        "route" in cells ? h("span", { class: "row-route" }, cells.route) : routeCell(row, queues),
+        h("span", { class: "row-size" }, cells.size ?? size(row.payload_bytes)),
       ),
       detail?.show(),
     );
   }
 
   show(rows) {
-    const present = new Set(rows.map((row) => this.describe(row).id));
-    for (const id of this.open.keys()) if (!present.has(id)) this.open.delete(id);
+    const present = new Set(rows.map(this.describe).map(({ id, key = id }) => key));
+    for (const key of this.open.keys()) if (!present.has(key)) this.open.delete(key);
     return h(
       "div",
       {
         key: this.label,
-        class: this.leadTitle ? "message-list" : "message-list untimed",
+        class: `message-list ${this.layout}`,
         onkeydown: (event) => this.onKey(event),
         onfocusin: (event) => this.onFocusChange(event),
         onfocusout: (event) => this.onFocusChange(event),
@@ -119,11 +126,11 @@ export class MessageList {
       h(
         "div",
         { class: "message-row message-titles", "aria-hidden": "true" },
-        h("span", { class: "row-lead" }, this.leadTitle),
-        h("span", { class: "row-state" }, this.stateTitle),
-        h("span", { class: "summary" }, "Message"),
-        h("span", { class: "row-route" }, "Route"),
-        h("span", { class: "row-size" }, "Size"),
+        h("span", { class: "row-lead" }, this.titles.lead),
+        h("span", { class: "row-state" }, this.titles.state),
+        h("span", { class: "summary" }, this.titles.summary),
+        h("span", { class: "row-route" }, this.titles.route),
+        h("span", { class: "row-size" }, this.titles.size),
       ),
       h("ul", { "aria-label": this.label }, rows.map((row) => this.item(row))),
     );

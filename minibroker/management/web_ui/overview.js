@@ -3,7 +3,7 @@
 import { charts, SAMPLES } from "./chart.js";
 import { CLIENT_ERRORS } from "./client_errors.js";
 import { emptyState, searchBox } from "./components.js";
-import { routesByVhost, WORKER_SUFFIX } from "./dead_letters.js";
+import { routesByVhost } from "./dead_letters.js";
 import { count, h } from "./dom.js";
 import { Flow } from "./flow.js";
 import { linksTable } from "./links.js";
@@ -26,9 +26,7 @@ const UNROUTABLE = "history?outcome=unroutable&control=hide&count=200";
 const FAILED = "history?outcome=failed&count=200";
 const UNKNOWN_RESULTS = "celery/unknown-results";
 
-// Searching the history slows a busy broker down, so it is searched for failures only if the broker has Celery's
-// exchanges or has received a `Worker`'s dead letter.
-const hasFailedJobs = ({ name, messages, message_stats: stats }) => name.endsWith(WORKER_SUFFIX) && (messages > 0 || stats?.publish > 0);
+// Searching the history slows a busy broker down, so it is searched for failures only if the broker has Celery's exchanges.
 const isCeleryExchange = ({ name }) => name === "celery" || name === "celeryev" || name.endsWith(".pidbox");
 
 // Returns the `Routes` of each virtual host, which are rebuilt only when a response has changed.
@@ -60,7 +58,7 @@ function summary(overview) {
 
 function topology(page, vhosts, now) {
   const { search = "", highlighted, unfolded = [], flow } = page.state;
-  const routes = vhosts.get(page.state.vhost) ?? [...vhosts.values()].sort((one, other) => other.queues.size - one.queues.size)[0];
+  const routes = vhosts.get(page.query.get("vhost")) ?? [...vhosts.values()].sort((one, other) => other.queues.size - one.queues.size)[0];
   const context = {
     routes,
     search,
@@ -81,7 +79,7 @@ function topology(page, vhosts, now) {
       vhosts.size > 1 &&
         h(
           "select",
-          { "aria-label": "Virtual host", onchange: (event) => page.set({ vhost: event.target.value }) },
+          { "aria-label": "Virtual host", onchange: (event) => page.setQuery({ vhost: event.target.value }) },
           [...vhosts.keys()].map((each) => h("option", { value: each, selected: each === routes.vhost }, `vhost ${each}`)),
         ),
       searchBox({
@@ -103,8 +101,7 @@ export const overview = {
   paths(_, page) {
     const hasUnroutable = unroutableCount(page.data(OVERVIEW) ?? {}) > 0;
     const hasCelery = page.data(EXCHANGES)?.some(isCeleryExchange);
-    const mayHaveFailures = hasCelery || page.data(QUEUES)?.some(hasFailedJobs);
-    const searches = [hasUnroutable && UNROUTABLE, mayHaveFailures && FAILED, hasCelery && UNKNOWN_RESULTS].filter(Boolean);
+    const searches = [hasUnroutable && UNROUTABLE, hasCelery && FAILED, hasCelery && UNKNOWN_RESULTS].filter(Boolean);
     return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, INACTIVE, CLIENT_ERRORS, ...searches];
   },
   show(page) {

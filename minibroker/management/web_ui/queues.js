@@ -2,13 +2,16 @@
 
 import { call, path } from "./api.js";
 import { charts, SAMPLES } from "./chart.js";
+import { connectionLink, givenNames, NAMES } from "./connections.js";
 import { declareQueue } from "./declare_queue.js";
 import { count, exchangeName, h, size, viewUrl } from "./dom.js";
 import { deadLetterTarget, FEATURE_COLUMNS, featureBadges, settingsOf, typeBadge } from "./features.js";
 import { Jobs } from "./jobs.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { Messages } from "./messages.js";
-import { button, card, confirm, countCell, definitionList, nameLink, nameText, pairs, rateCell, routingKey, table } from "./components.js";
+import {
+  actionButton, button, card, countCell, definitionList, dialogForm, emptyState, nameLink, nameText, pairs, rateCell, routingKey, table,
+} from "./components.js";
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
@@ -51,15 +54,15 @@ const list = new List({
 export const queues = {
   title: () => "Queues",
   paths: (_, page) => [list.path(page)],
-  actions: (page) => button("Declare a queue …", () => declareQueue(page), "main"),
+  actions: (page) => page.may("configure") && button("Declare a queue …", () => declareQueue(page), "main"),
   show: (page) => list.show(page),
 };
 
 // -- Queue details
 
-function consumersOf(queue) {
-  const connection = ({ channel_details: channel }) =>
-    channel?.connection_name && nameLink(channel.connection_name, viewUrl("connections", channel.connection_name));
+function consumersOf(page, queue) {
+  const names = givenNames(page);
+  const connection = ({ channel_details: channel }) => channel?.connection_name && connectionLink(channel.connection_name, names.get(channel.connection_name));
   const rows = queue.consumer_details ?? [];
   return table({
     caption: `Consumers (${count(rows.length)})`,
@@ -115,11 +118,19 @@ function settings(queue) {
   return [h("h2", null, "Settings"), card(null, items)];
 }
 
-function remove(page, queue) {
-  const text = `Delete queue ${queue.name} and its ${count(queue.messages, "message")}?`;
-  confirm(text, "Delete", async () => {
-    await call("DELETE", path("queues", queue.vhost, queue.name));
-    page.go("#/queues");
+// RabbitMQ cannot check that it deletes the queue that was shown, so its question promises no count.
+async function remove(page, { vhost, name }) {
+  const apiPath = path("queues", vhost, name);
+  const { last_ref: ref, messages } = await call("GET", apiPath);
+  dialogForm({
+    title: `Delete queue ${name} and ${ref ? `its ${count(messages, "message")}` : "all of its messages"}?`,
+    fields: ref ? [{ name: "isUnlimited", title: "Delete it even if more messages have arrived", kind: "checkbox" }] : [],
+    action: "Delete",
+    danger: true,
+    async act({ isUnlimited }) {
+      await call("DELETE", ref ? `${apiPath}?${new URLSearchParams({ ref, ...(!isUnlimited && { limit: messages }) })}` : apiPath);
+      page.go("#/queues");
+    },
   });
 }
 
@@ -128,7 +139,10 @@ const bindingsPath = ([vhost, name]) => path("queues", vhost, name, "bindings");
 
 export const queue = {
   title: ([, name]) => name,
-  paths: (names, page) => [queuePath(names), bindingsPath(names), ...(page.state.messages?.paths?.() ?? [])],
+  paths(names, page) {
+    const hasConsumers = page.data(queuePath(names))?.consumers > 0;
+    return [queuePath(names), bindingsPath(names), ...(hasConsumers ? [NAMES] : []), ...(page.state.messages?.paths() ?? [])];
+  },
   badges(page) {
     const found = page.data(queuePath(page.names));
     return found && features(typeBadge(found), featureBadges(found));
@@ -138,9 +152,9 @@ export const queue = {
     if (!found) return null;
     const { vhost, name } = found;
     return [
-      button("Publish …", () => publishForm(page, vhost, { key: name }), "main"),
-      h("a", { class: "button", href: `#/messages?${new URLSearchParams({ vhost, queue: name })}` }, "Message history"),
-      button("Delete queue …", () => remove(page, found), "danger"),
+      page.may("write", vhost, "") && button("Publish …", () => publishForm(page, vhost, { key: name }), "main"),
+      page.may("read", vhost, name) && h("a", { class: "button", href: `#/messages?${new URLSearchParams({ vhost, queue: name })}` }, "Message history"),
+      page.may("configure", vhost, name) && actionButton(page, "Delete queue …", () => remove(page, found), "danger"),
     ];
   },
   show(page) {
@@ -148,19 +162,20 @@ export const queue = {
     const found = page.data(queuePath(page.names));
     if (!found) return page.missing(queuePath(page.names), `Queue ${name} does not exist in virtual host ${vhost}.`);
     const stats = found.message_stats ?? {};
-    page.state.messages ??= new Messages(page, vhost, name);
-    page.state.jobs ??= new Jobs(page, vhost, name);
-    page.state.messages.follow(JSON.stringify([found.messages, stats.publish, stats.deliver_get, stats.ack]));
+    const mayRead = page.may("read", vhost, name);
+    const messages = mayRead ? (page.state.messages ??= new Messages(page, vhost, name, "last_ref" in found)) : null;
+    const jobs = mayRead && found.job_counts ? (page.state.jobs ??= new Jobs(page, vhost, name)) : null;
+    const stamp = JSON.stringify([found.last_ref, found.messages, stats.deliver_get, stats.ack]);
     const bindings = page.data(bindingsPath(page.names)) ?? [];
     return [
       h(
         "div",
         { class: "queue-summary", key: "summary" },
         charts(found, stats),
-        h("div", { class: "columns" }, h("section", null, bindingsOf(bindings, vhost)), h("section", null, consumersOf(found))),
-        page.state.jobs.show(found),
+        h("div", { class: "columns" }, h("section", null, bindingsOf(bindings, vhost)), h("section", null, consumersOf(page, found))),
+        jobs?.show(found.job_counts, stamp),
       ),
-      h("div", { key: "messages" }, page.state.messages.show(found.messages)),
+      h("div", { key: "messages" }, messages?.show(found, stamp) ?? [h("h2", null, "Messages"), emptyState("You may not read the messages of this queue.")]),
       h("div", { key: "settings" }, settings(found)),
     ];
   },

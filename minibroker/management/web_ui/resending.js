@@ -1,7 +1,6 @@
 // The dialog for editing and resending a message. MiniBroker copies the stored message and applies
 // only the edits. RabbitMQ has no such endpoint, so its messages are published again from the browser.
 
-import { call } from "./api.js";
 import { hasWholePayload } from "./bodies.js";
 import { dialogForm, readTable, writeTable } from "./components.js";
 import { exchangeName, size } from "./dom.js";
@@ -38,8 +37,8 @@ function formFields(target, body, headers, properties) {
   ].filter(Boolean);
 }
 
-// Opens the dialog for a message that MiniBroker has stored. `identity` is added to the request.
-export function resendForm(page, message, apiPath, identity = {}) {
+// Opens the dialog for a message that MiniBroker has stored. `send(edits)` resolves to the response, or to nothing if the message is gone.
+export function resendForm(page, message, send) {
   const { content, resend_target: target } = message;
   const isBase64 = !content.editable && typeof content.base64 === "string" && !content.compression && !content.truncated;
   const original = content.editable ? (content.text ?? "") : isBase64 ? content.base64 : null;
@@ -49,7 +48,8 @@ export function resendForm(page, message, apiPath, identity = {}) {
   dialogForm({
     title: "Edit and resend",
     text:
-      "The broker publishes an exact copy of the message, except for your edits." +
+      "The broker publishes an exact copy of the message, except for your edits. The original stays where it is" +
+      (target.queue ? ", and counts as failed until you remove it." : ".") +
       (original === null ? ` This body (${size(message.payload_bytes)}) cannot be edited here, and is sent unchanged.` : ""),
     fields: formFields(target, original !== null && bodyField(original, isBase64, hint), headers, properties),
     wide: true,
@@ -58,8 +58,7 @@ export function resendForm(page, message, apiPath, identity = {}) {
       const body = original === null || found.body === original ? null : found.body;
       const headerEdits = tableEdits(readTable, headers, found.headers);
       const { changed, removed } = tableEdits(readProperties, properties, found.properties);
-      const sent = await call("POST", apiPath, {
-        ...identity,
+      const sent = await send({
         exchange: found.exchange,
         routing_key: found.key,
         ...(body !== null && (isBase64 ? { payload: body.replace(/\s/g, ""), payload_encoding: "base64" } : { text: body })),
@@ -67,6 +66,7 @@ export function resendForm(page, message, apiPath, identity = {}) {
         headers: headerEdits.changed,
         remove_headers: headerEdits.removed,
       });
+      if (!sent) return;
       const route = `${exchangeName(sent.exchange)} with routing key “${sent.routing_key}”`;
       page.notify(`Resent ${size(sent.payload_bytes)} to ${route}${sent.routed ? "." : ", but it was not routed to any queue."}`, sent.routed ? "ok" : "warn");
     },

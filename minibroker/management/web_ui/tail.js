@@ -18,8 +18,7 @@ export class Tail {
     this.page = page;
     this.list = new MessageList(page, {
       label: "Recent messages",
-      leadTitle: "Time",
-      stateTitle: "Outcome",
+      titles: { lead: "Time", state: "Outcome" },
       describe: (row) => ({ id: row.id, revision: row.revision, queues: row.queues, lead: clockTime(row.time), state: journeyBadge(row) }),
       detail: (row) => historyDetail(page, row.vhost, row.id),
     });

@@ -8,6 +8,7 @@ import { badge, nameLink } from "./components.js";
 import { WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, exchangeName, h, viewUrl } from "./dom.js";
 import { icon } from "./icons.js";
+import { jobsUrl } from "./job_queues.js";
 import { discardedText, historyUrl } from "./message_parts.js";
 
 const MAX_ITEMS = 4; // shown per entry
@@ -91,38 +92,33 @@ function recentErrors(errors) {
   });
 }
 
-// The kinds of failed work. `failuresIn(row)` returns the failures in a row of the history, each with the key of its `group`.
-const FAILED_WORK = [
-  { noun: "Celery task", action: "Show tasks", failuresIn: celeryFailures },
-  { noun: "job", action: "Show jobs", failuresIn: workerFailures },
-];
-
-function celeryFailures({ vhost, id, time, task, failure }) {
-  if (task?.framework !== "celery") return [];
-  return [{ group: task.name, name: task.name, exception: failure?.exception, time, href: viewUrl("messages", vhost, id) }];
-}
-
-function workerFailures({ vhost, failed_jobs: jobs = [] }) {
-  return jobs.map(({ queue, time, exception, exception_type: type }) => {
-    const deadLetters = { vhost, outcome: "failed", routing_key: queue + WORKER_SUFFIX, ...(type && { header: `x-exception-type=${type}` }) };
-    return { group: JSON.stringify([vhost, queue, type]), name: queue, exception, time, href: historyUrl(deadLetters) };
-  });
-}
-
-// `history` is the API's list of the newest failed messages. Each group is represented by its newest failure.
-function failedWork(overview, history, { noun, action, failuresIn }) {
-  const failures = (history?.messages ?? []).flatMap(failuresIn).sort((one, other) => other.time - one.time);
+// A failed Celery task is in no queue, so these come from `history`, the API's list of the newest failed messages.
+// Each task name is represented by its newest failure.
+function failedTasks(overview, history) {
+  const failures = (history?.messages ?? []).filter(({ task }) => task?.framework === "celery").sort((one, other) => other.time - one.time);
   if (failures.length === 0) return null;
-  const groups = new Map();
-  for (const each of failures) groups.set(each.group, [...(groups.get(each.group) ?? []), each]);
-  const toItem = ([{ name, exception, time, href }, ...older]) => eventItem(href, exception ? `${name}: ${exception}` : name, older.length + 1, time);
+  const toItem = ([{ vhost, id, time, task, failure }, ...older]) =>
+    eventItem(viewUrl("messages", vhost, id), failure?.exception ? `${task.name}: ${failure.exception}` : task.name, older.length + 1, time);
   const now = overview.queue_totals?.messages_details?.samples?.[0]?.timestamp;
   return {
     level: now - failures[0].time > RECENT ? "info" : "warn",
-    title: `${history.next === null ? "" : "At least "}${count(failures.length, noun)} failed`,
-    action: [historyUrl({ outcome: "failed" }), action],
-    ...itemsOf([...groups.values()], toItem),
+    title: `${history.next === null ? "" : "At least "}${count(failures.length, "Celery task")} failed`,
+    action: [historyUrl({ outcome: "failed" }), "Show tasks"],
+    ...itemsOf([...Map.groupBy(failures, ({ task }) => task.name).values()], toItem),
   };
+}
+
+// Counts the ready messages of the workers' dead-letter queues, as `job_counts` does.
+function failedJobs(vhosts) {
+  const queues = vhosts.flatMap((routes) =>
+    [...routes.queues.values()].filter((each) => each.messages_ready && routes.holdsFailedJobs(each)),
+  );
+  const total = queues.reduce((sum, each) => sum + each.messages_ready, 0);
+  const toItem = ({ vhost, name: dead, messages_ready: number }) => {
+    const name = dead.slice(0, -WORKER_SUFFIX.length);
+    return item(jobsUrl({ vhost, name }, "failed"), name, count(number));
+  };
+  return listing("warn", fullestFirst(queues), () => `${count(total, "job")} failed`, toItem);
 }
 
 function unknownResults({ vhost, queues, control }) {
@@ -170,7 +166,7 @@ function ofQueues(vhosts, flow, now) {
   const [full, stalled, unread, dead, unrouted] = [[], [], [], [], []];
   for (const routes of vhosts) {
     for (const queue of routes.queues.values()) {
-      if (!queue.messages || queue.type === "stream") continue;
+      if (!queue.messages || queue.type === "stream" || routes.holdsFailedJobs(queue)) continue;
       if (rejectsPublishes(queue)) full.push(queue);
       else if (flow.stalledFor(queue, now)) stalled.push(queue);
       else if (queue.consumers || !queue.messages_ready || flow.isBeingRead(queue, now)) continue;
@@ -212,7 +208,8 @@ export function warnings({ overview, history, isLoading, errors, failed, unknown
     isLoading ? null : unroutable(overview, history),
     lengthLimits(overview),
     ...recentErrors(errors),
-    ...FAILED_WORK.map((kind) => failedWork(overview, failed, kind)),
+    failedTasks(overview, failed),
+    failedJobs(vhosts),
     ...unknown.map(unknownResults),
     inactiveSettings(inactive),
     missingTargets(vhosts),

@@ -34,42 +34,12 @@ def test_a_worker_failure_is_one_row_with_a_traceback(open_page, url, broker, pu
     )  # fmt: skip
     page.goto(f"{url}/#/")
     warnings = page.get_by_role("list", name="Warnings")
-    titles = ["1 job failed", "Dead letters are waiting in 1 queue"]
-    expect(warnings.locator("strong")).to_have_text(titles)
-    warnings.get_by_role("link", name="jobs.dead").click()
+    expect(warnings.locator("strong")).to_have_text(["1 job failed"])
+    warnings.get_by_role("link", name="jobs").click()
+    row = page.get_by_role("list", name="Failed jobs").locator(".message-row")
     expect(row).to_contain_text("ValueError: cannot process 7")
     row.click()
     expect(traceback).to_contain_text('flavours.py", line')
-
-
-def test_the_overview_groups_failed_jobs_by_exception(open_page, url, broker, channel, publish):
-    worker, flaky = Worker(broker), [OSError()]
-
-    @worker.handler("jobs", retries=1, backoff=0)
-    def handle(body):
-        if body == "card":
-            raise KeyError(body)
-        if body != "flaky":
-            fail(body)
-        if flaky:
-            raise flaky.pop()
-
-    celery = CeleryMessages(channel)
-    celery.run("a")
-    celery.event("a", "failed")
-    page = open_page(url)
-    groups = page.locator(".warnings .event")
-    with worker:
-        for body in (b'"flaky"', b'"card"', b"1", b"2"):
-            publish("jobs", body, content_type="application/json")
-        expect(page.locator(".warnings strong")).to_contain_text(["1 Celery task", "3 jobs failed"])
-    expect(groups).to_have_count(3)
-    expect(groups.filter(has_text="jobs: KeyError: 'card'")).not_to_contain_text("times")
-    group = groups.filter(has_text="jobs: ValueError: cannot process")
-    expect(group).to_contain_text("2 times")
-    group.get_by_role("link").click()
-    notes = ["ValueError: cannot process 2", "ValueError: cannot process 1"]
-    expect(page.locator(".result-note")).to_have_text(notes)
 
 
 def test_a_celery_task_is_green_only_after_a_reported_success(open_page, url, channel):

@@ -27,6 +27,8 @@ def busy_queue(url, channel, publish):
 
 
 def rows_of(page, name):
+    if name.endswith("jobs"):
+        return page.get_by_role("list", name=name).locator(".message-item")
     return page.get_by_role("table", name=name).locator("tbody tr")
 
 
@@ -35,7 +37,7 @@ def test_failed_jobs_consumers_and_bindings_are_on_the_first_screen(
     open_page, busy_queue, width, height
 ):
     page = open_page(busy_queue, viewport={"width": width, "height": height})
-    expect(page.locator(".message-item")).to_have_count(25)
+    expect(page.locator(".message-item")).to_have_count(10 + 25)
     for name in ("Failed jobs", "Consumers", "Bindings"):
         expect(page.get_by_role("heading", name=f"{name} (40)")).to_be_in_viewport()
         expect(rows_of(page, name).nth(1)).to_be_in_viewport(ratio=0.9)
@@ -48,15 +50,6 @@ def test_the_last_rows_of_a_long_table_are_reached_by_keyboard(open_page, busy_q
         expect(last).not_to_be_in_viewport()
         last.get_by_role("link").focus()
         expect(last).to_be_in_viewport()
-
-
-def test_the_next_page_of_jobs_starts_at_its_first_row(open_page, busy_queue):
-    page = open_page(busy_queue)
-    rows = rows_of(page, "Failed jobs")
-    rows.nth(9).scroll_into_view_if_needed()
-    page.get_by_role("button", name="Later jobs").click()
-    expect(rows.first).to_contain_text("job-10")
-    expect(rows.first).to_be_in_viewport(ratio=0.9)
 
 
 def test_a_busy_queue_fits_narrow_windows(open_page, busy_queue):

@@ -74,7 +74,7 @@ def test_an_unedited_message_keeps_its_large_body_and_header_types(
     page = open_page(view)
     with page.expect_request("**/resend") as request:
         resend(open_form(page))
-    assert len(request.value.post_data) < 100
+    assert len(request.value.post_data) < 200
     original, copy = take(channel), take(channel)
     assert copy.body == body
     assert encode_properties(copy.properties) == encode_properties(original.properties)

@@ -51,6 +51,7 @@ def test_warnings_are_grouped_by_kind_and_are_not_red(open_page, url, channel, p
         "failed": {},
         "unrouted": {},
         "jobs": to_failed,
+        "expired": {},
         "full": {"x-max-length": 1, "x-overflow": "reject-publish"},
     }
     for name, arguments in queues.items():
@@ -59,6 +60,9 @@ def test_warnings_are_grouped_by_kind_and_are_not_red(open_page, url, channel, p
     channel.reject(channel.get("jobs").entry.tag, requeue=False)
     channel.declare_exchange("orders", arguments={"alternate-exchange": "amq.fanout"})
     channel.bind_queue("unrouted", "amq.fanout", "")
+    to_expired = {**to_failed, "x-dead-letter-routing-key": "expired", "x-message-ttl": 0}
+    channel.declare_queue("offers", arguments=to_expired)  # it has never had a consumer
+    publish("offers", b"x")
     channel.declare_queue("broken", arguments={"x-dead-letter-exchange": "nowhere"})
     page = open_page(url)
     expect(entries(page).locator("strong")).to_have_text(
@@ -66,7 +70,7 @@ def test_warnings_are_grouped_by_kind_and_are_not_red(open_page, url, channel, p
             "1 dead-letter or alternate target does not exist",
             "1 queue is full and rejects publishes",
             "9 queues have messages but no consumer",
-            "Dead letters are waiting in 1 queue",
+            "Dead letters are waiting in 2 queues",
             "Messages from an alternate exchange are waiting in 1 queue",
         ]
     )
