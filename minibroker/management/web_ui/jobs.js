@@ -128,7 +128,7 @@ export class Jobs {
       this.query = event.target.value;
       this.pages.goTo([null]);
     };
-    return h("input", { key: "search", type: "search", placeholder: "Search IDs, bodies, errors", "aria-label": "Search jobs", autocomplete: "off", spellcheck: "false", oninput });
+    return h("input", { key: "search", type: "search", placeholder: "Search jobs", "aria-label": "Search jobs", autocomplete: "off", spellcheck: "false", oninput });
   }
 
   followProgress() {

@@ -26,7 +26,7 @@ const VIEWS = {
   "": { all: overview, title: "Overview", icon: "overview" },
   messages: { all: messages, one: message, title: "Messages", icon: "messages", right: "read" },
   queues: { all: queues, one: queue, title: "Queues", icon: "queues" },
-  jobs: { all: jobQueues, title: "Jobs", icon: "check" },
+  jobs: { all: jobQueues, title: "Jobs", icon: "check", right: "read" },
   exchanges: { all: exchanges, one: exchange, title: "Exchanges", icon: "exchanges" },
   try: { all: routingTest, title: "Test routing", icon: "routing" },
   connections: { all: connections, one: connection, title: "Connections", icon: "connections" },

@@ -45,10 +45,11 @@ def views(url):
     connection = next(
         it["name"] for it in get(url, "connections") if it.get("user_provided_name") == "billing"
     )
-    lists = ("messages", "queues", "exchanges", "connections", "channels", "errors", "definitions")
+    lists = ("messages", "queues", "jobs", "exchanges", "connections", "channels", "errors")
+    administration = ("users", "permissions", "vhosts", "policies", "definitions")
     return {
         "overview": "#/",
-        **{name: f"#/{name}" for name in (*lists, "users", "permissions", "vhosts", "policies")},
+        **{name: f"#/{name}" for name in (*lists, *administration)},
         "message": message("queue=payments.retry.5s&count=9"),
         "task": message("queue=celery.failed&count=1"),
         "unroutable": message("outcome=unroutable&count=1"),
