@@ -14,8 +14,8 @@ from itertools import islice
 from ...model.contents import Moved
 from ...model.flow_control import MEMORY
 from ...model.journal import has_space_to_copy
-from ...model.queues import BaseQueue, Queue
-from ...model.queues.browsing import BEGINNING, BrowsedEntry, browse_up_to, find, last_number
+from ...model.queues import BaseQueue, Entry, Queue
+from ...model.queues.browsing import BEGINNING, browse_up_to, find, last_number
 from ...model.vhost import VHost
 from .targets import NOT_SELECTED, MoveTarget, PlannedMove, full_reason
 
@@ -74,7 +74,7 @@ class Move:
         for seen in batch:
             if self._limit_reached:
                 return False
-            self._send(seen)
+            self.send(seen.entry)
             self._since = seen.cursor.successor
         return bool(batch)
 
@@ -94,13 +94,14 @@ class Move:
             if seen is None:
                 self._record_skip("the message is no longer in the queue, or is unacked")
             else:
-                self._send(seen)
+                self.send(seen.entry)
             numbers.popleft()
         return bool(numbers)
 
-    def _send(self, seen: BrowsedEntry) -> None:
+    def send(self, browsed: Entry) -> None:
+        """Process one entry, which the caller has just read from the queue."""
         queue = self.queue
-        message = queue.original_message(seen.entry)
+        message = queue.original_message(browsed)
         planned = None if self.target is None else self.target(message)
         if isinstance(planned, str):
             if planned != NOT_SELECTED or self.numbers is not None:
@@ -116,7 +117,7 @@ class Move:
             assert planned is not None  # a delete has no dry run
             self._predict(planned)
             return
-        entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
+        entry = browsed if self.keep_source else queue.remove_entry(browsed)
         if entry is None:
             return  # It has left the queue since its batch was loaded.
         observer = queue.observer

@@ -16,8 +16,8 @@ def remove_entry(entry: Entry) -> bool:
     queue = entry.queue
     if queue.vhost.dead_letters.discard_postponed(entry):
         return True
-    deletion = Move(queue.vhost, queue, None, [entry.seq])
-    deletion.step()
+    deletion = Move(queue.vhost, queue, None)
+    deletion.send(entry)
     return deletion.moved.count > 0
 
 

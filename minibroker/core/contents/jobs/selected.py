@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from operator import is_
 
 from ....errors import PreconditionFailed
 from ....jobs.names import SCHEDULE_ID
@@ -32,31 +33,42 @@ def change_job(parts: JobQueue, operation: Operation, ref: Ref) -> bool:
         PreconditionFailed: The work queue cannot accept a retry.
     """
     holders = [*parts.places, parts.work] if operation == "cancel" else [parts.dead]
-    holder = next(
-        (it for it in holders if it is not None and it.incarnation == ref.incarnation), None
-    )
+    holder = {it.incarnation: it for it in holders if it is not None}.get(ref.incarnation)
+    changed = None
     if isinstance(holder, DelayedExchange):
         if (message := holder.schedule.get(ref.number)) is not None:
-            is_cancellable = message.properties.message_id != SCHEDULE_ID
-            return is_cancellable and _cancel_timed(holder, ref.number)
+            is_next_run = message.properties.message_id == SCHEDULE_ID
+            changed = not is_next_run and _cancel_timed(holder, ref.number)
     elif holder is not None and (entry := _waiting_entry(holder, ref.number)) is not None:
-        if operation == "retry":
-            return _retry(parts, entry)
-        if operation == "cancel" and id_of(entry) == SCHEDULE_ID:
-            return False  # the workers would send the run again
-        check_purge(holder)
-        return remove_entry(entry)
+        changed = _change_waiting(parts, operation, entry)
     elif holder is not None and holder is parts.work:
+        changed = _cancel_running(holder, ref.number)
+    if changed is None:
+        raise Gone(
+            "the job has changed its state or the broker has restarted since it was listed, so "
+            "nothing was changed"
+        )
+    return changed
 
-        def is_selected(entry: Entry) -> bool:
-            return entry.queue is holder and entry.seq == ref.number
 
-        if any(map(is_selected, parts.vhost.unacked_entries())):
-            return cancel_runs(parts.vhost, parts.name, is_selected) > 0
-    raise Gone(
-        "the job has changed its state or the broker has restarted since it was listed, so "
-        "nothing was changed"
-    )
+def _change_waiting(parts: JobQueue, operation: Operation, entry: Entry) -> bool:
+    check_purge(entry.queue)
+    if operation == "cancel" and id_of(entry) == SCHEDULE_ID:
+        return False  # the workers would send the run again
+    if operation != "retry":
+        return remove_entry(entry)
+    move = Move(parts.vhost, entry.queue, partial(to_work_queue, parts.vhost, parts.name))
+    move.send(entry)
+    if move.moved.left:
+        raise PreconditionFailed(f"cannot retry the job: {', '.join(move.moved.left)}")
+    return move.moved.count > 0
+
+
+def _cancel_running(work: BaseQueue, number: int) -> bool | None:
+    """Return whether a running job was cancelled, or `None` if it is not running."""
+    unacked = work.vhost.unacked_entries()
+    run = next((each for each in unacked if each.queue is work and each.seq == number), None)
+    return None if run is None else cancel_runs(work.vhost, work.name, partial(is_, run)) > 0
 
 
 def _waiting_entry(queue: BaseQueue, number: int) -> Entry | None:
@@ -64,15 +76,6 @@ def _waiting_entry(queue: BaseQueue, number: int) -> Entry | None:
         return seen.entry
     postponed = (entry for entry, _ in queue.vhost.dead_letters.postponed)
     return next((each for each in postponed if each.queue is queue and each.seq == number), None)
-
-
-def _retry(parts: JobQueue, entry: Entry) -> bool:
-    target = partial(to_work_queue, parts.vhost, parts.name)
-    move = Move(parts.vhost, entry.queue, target, [entry.seq])
-    move.step()
-    if move.moved.left:
-        raise PreconditionFailed(f"cannot retry the job: {', '.join(move.moved.left)}")
-    return True
 
 
 def _cancel_timed(timer: DelayedExchange, arrival: int) -> bool:
@@ -101,25 +104,30 @@ def purge_up_to(
         return purge_jobs(parts, [state])
     count = 0
     for holder in holders:
-        for is_removed in _removals(parts, state, holder, last.get(holder.incarnation, 0)):
-            if (count := count + is_removed) == limit:
+        for batch in _removals(parts, state, holder, last.get(holder.incarnation, 0)):
+            count += sum(remove() for remove in batch[: limit - count])
+            if count == limit:
                 return count
             yield
     return count
 
 
-def _removals(parts: JobQueue, state: JobState, holder: Holder, last: int) -> Iterator[bool]:
-    """Examine one job at a time, and yield whether it was removed."""
+def _removals(
+    parts: JobQueue, state: JobState, holder: Holder, last: int
+) -> Iterator[list[Callable[[], bool]]]:
+    """Yield batches of functions that each remove a job whose number is at most `last`."""
     if isinstance(holder, DelayedExchange):
         since = 0, 0
         while keys := list(islice(holder.schedule.keys_from(since), BATCH_SIZE)):
-            for due, arrival in keys:
-                yield arrival <= last and _cancel_timed(holder, arrival)
-                since = due, arrival + 1
+            yield [partial(_cancel_timed, holder, number) for _, number in keys if number <= last]
+            since = keys[-1][0], keys[-1][1] + 1
         return
     check_purge(holder)
+
+    def is_selected(entry: Entry) -> bool:
+        is_retrying = isinstance(holder, QuorumQueue) and entry in holder.delayed
+        has_state = holder is not parts.work or is_retrying == (state == "retrying")
+        return has_state and entry.seq <= last
+
     for batch in (staged_entries if holder in parts.places else queued_entries)(holder):
-        for entry in batch:
-            is_retrying = isinstance(holder, QuorumQueue) and entry in holder.delayed
-            has_state = holder is not parts.work or is_retrying == (state == "retrying")
-            yield has_state and entry.seq <= last and remove_entry(entry)
+        yield [partial(remove_entry, entry) for entry in filter(is_selected, batch)]
