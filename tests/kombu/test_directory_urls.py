@@ -22,7 +22,7 @@ class ConnectCalled(Exception):
 
 @pytest.fixture(autouse=True)
 def _record_instead_of_connecting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def connect(directory: str, service: str, options: Any, timeout: float) -> None:
+    def connect(directory: str, service: str, options: Any, *timeouts: float) -> None:
         raise ConnectCalled({"directory": directory, **options.to_dict()})
 
     monkeypatch.setattr(shared_transport, "connect_with", connect)
