@@ -6,9 +6,9 @@ import pytest
 
 from minibroker_client import JobClient, Worker, progress
 
-from .test_layout import CHECKS
-
 expect = pytest.importorskip("playwright.sync_api").expect
+
+from .test_layout import CHECKS  # noqa: E402 -- requires Playwright
 
 FAILURE = {
     "x-original-queue": "jobs", "x-attempts": 3, "x-exception-type": "<i>OSError</i>",
@@ -66,7 +66,9 @@ def test_failed_jobs_with_one_id_are_changed_and_counted_as_shown(open_page, url
 
     rows.nth(1).click()
     rows.nth(0).click()
-    page.get_by_role("button", name="Retry job").first.click()
+    retry = page.get_by_role("button", name="Retry job")
+    expect(retry).to_have_count(2)
+    retry.first.click()
     expect(rows).to_have_count(2)
     page.mouse.down(click_count=2)  # the next job's button has moved under the pointer
     page.mouse.up(click_count=2)
