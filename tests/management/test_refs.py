@@ -78,15 +78,28 @@ def test_a_confirmed_count_covers_no_later_message(api, channel, later):
     assert bodies(api) == list(later)
 
 
-def test_a_confirmed_count_is_a_limit_although_a_message_returns(api, channel):
-    fill(channel, "a", "b")
-    tag = channel.get("q").entry.tag
+@pytest.mark.parametrize("verb", ["delete", "purge-jobs"])
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_confirmed_count_covers_no_message_that_was_unacked(api, channel, verb, returns):
+    fill(channel, "unacked", "requeued", "ready")
+    unacked, requeued = (channel.get("q").entry.tag for _ in range(2))
+    channel.reject(requeued, requeue=True)
     bound = api.get(Q)["last_ref"]
-    channel.reject(tag, requeue=True)
-    assert api("POST", f"{Q}/delete", {"up_to": bound, "limit": 1}).json["count"] == 1
-    fill(channel, "c")
-    assert api("DELETE", f"{Q}?ref={bound}&limit=1").status == 409
-    assert api("DELETE", f"{Q}?ref={bound}&limit=2").status == 204
+    if returns:
+        channel.reject(unacked, requeue=True)
+    selection = {"up_to": bound} if verb == "delete" else {"up_to": [bound], "state": "ready"}
+    api("POST", f"{Q}/{verb}", selection | {"limit": 2})
+    assert bodies(api) == (["unacked", "requeued"] if returns else [])
+
+
+def test_a_queue_is_not_deleted_with_messages_that_came_later(api, channel):
+    fill(channel, "a")
+    bound = api.get(Q)["last_ref"]
+    channel.get("q", no_ack=True)
+    fill(channel, "b")
+    assert api("DELETE", f"{Q}?up_to={bound}").status == 409
+    channel.get("q", no_ack=True)
+    assert api("DELETE", f"{Q}?up_to={bound}").status == 204
 
 
 def test_a_history_ref_is_valid_in_one_run_of_the_broker(api, channel):

@@ -431,9 +431,7 @@ class Contents:
                     "copy them instead"
                 )
             move = Move(host, queue, target, numbers, limit, keep_source)
-            move.dry_run = dry_run
-            if self._bound is not None:
-                move.last = self._bound.number
+            move.dry_run, move.bound = dry_run, self._bound or move.bound
 
         def is_over() -> bool:
             self._ensure_open()

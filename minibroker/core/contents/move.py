@@ -17,6 +17,7 @@ from ...model.journal import has_space_to_copy
 from ...model.queues import BaseQueue, Entry, Queue
 from ...model.queues.browsing import BEGINNING, browse_up_to, find, last_number
 from ...model.vhost import VHost
+from ..refs import Ref
 from .targets import NOT_SELECTED, MoveTarget, PlannedMove, full_reason
 
 BATCH_SIZE = 16
@@ -55,8 +56,8 @@ class Move:
         self._predicted_bytes: Counter[str] = Counter()
         """The size of the messages that a dry run has counted, by target queue."""
         self._since = BEGINNING
-        self.last = last_number(queue)
-        """The number of the newest message that the operation covers, without `numbers`."""
+        self.bound = Ref(last_number(queue), "")
+        """The messages that the operation covers, without `numbers`."""
 
     def step(self) -> bool:
         """Process the next few messages, and return whether more remain.
@@ -70,11 +71,14 @@ class Move:
         if self.target is None and isinstance(self.queue, Queue) and self._covers_all_ready:
             self.moved.count += Queue.purge(self.queue)  # reads no message
         # The whole batch is loaded before the queue is changed.
-        batch = list(islice(browse_up_to(self.queue, self._since, self.last), BATCH_SIZE))
+        batch = list(islice(browse_up_to(self.queue, self._since, self.bound.number), BATCH_SIZE))
         for seen in batch:
             if self._limit_reached:
                 return False
-            self.send(seen.entry)
+            if self.bound.covers(seen.entry):
+                self.send(seen.entry)
+            else:
+                self._record_skip("the message may have been unacked when the others were counted")
             self._since = seen.cursor.successor
         return bool(batch)
 
@@ -85,7 +89,7 @@ class Move:
     @property
     def _covers_all_ready(self) -> bool:
         fits = self.limit is None or self.moved.count + self.queue.message_count <= self.limit
-        return fits and self.queue.message_count > 0 and self.last >= last_number(self.queue)
+        return fits and self.queue.message_count > 0 and self.bound.covers_all(self.queue)
 
     def _send_next_selected(self, numbers: deque[int]) -> bool:
         """Process only one selected message, because finding it in a long queue is slow."""

@@ -232,7 +232,7 @@ def _journey(request: ApiRequest) -> Journey:
         raise ApiError(404, "not_found", "the message history is off")
     number = int(text) if is_number(text) else None
     if "@" in text:
-        number, instance = Ref.parse(text)
+        number, instance, _ = Ref.parse(text)
         if instance != request.node.instance:
             raise Gone("the broker has restarted, and its history no longer has this message")
     for trail in reversed(_snapshot(request, history).trails):

@@ -43,7 +43,11 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
     with request.vhost().lock:
         parts = JobQueue.find(request.vhost(), queue)
         holders = dict.fromkeys(each for state in states for each in parts.holders(state))
-        return result | {"counts": parts.counts(), "last_refs": list(map(last_ref, holders))}
+        return result | {
+            "counts": parts.counts(),
+            "last_refs": [str(last_ref(each)) for each in holders],
+            "can_cancel_running": any(it.queue == queue for it in parts.vhost.runners.values()),
+        }
 
 
 def job_page_row(

@@ -12,6 +12,7 @@ from ...core.refs import Ref, last_ref
 from ...model.jobs import JobQueue, count_delayed_jobs
 from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
+from ...model.queues.browsing import last_number
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import queue_sizes, unacked_by_queue
@@ -196,7 +197,7 @@ def _queue(request: ApiRequest) -> object:
         "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,
         "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.all],
         "job_counts": _job_counts,
-        "last_ref": last_ref,
+        "last_ref": lambda it: str(last_ref(it)),
         "incoming": lambda _: [],
         "deliveries": lambda _: [],
     }
@@ -230,13 +231,13 @@ def _delete(request: ApiRequest) -> None:
 
 
 def _check_as_seen(request: ApiRequest) -> None:
-    """Refuse to delete another incarnation than `ref`, or more messages than `limit`."""
-    queue, limit = request.queue(), request.query.get("limit")
-    if "ref" in request.query:
-        Ref.parse(request.query["ref"]).check(queue)
-    if limit is not None and (count := _messages(queue)) > int(limit):
-        text = f"queue '{queue.name}' now has {count} messages instead of {int(limit)}"
-        raise ApiError(409, "conflict", f"{text}, so it was not deleted")
+    """Refuse to delete another incarnation than `ref` or `up_to`, or messages after `up_to`."""
+    queue, query = request.queue(), request.query
+    for name in query.keys() & {"ref", "up_to"}:
+        (ref := Ref.parse(query[name])).check(queue)
+        if name == "up_to" and _messages(queue) and last_number(queue) > ref.number:
+            text = f"queue '{queue.name}' was not deleted, because more messages have arrived"
+            raise ApiError(409, "conflict", text)
 
 
 def _purge(request: ApiRequest) -> None:

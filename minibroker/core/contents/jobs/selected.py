@@ -93,18 +93,18 @@ def purge_up_to(
     """
     parts = JobQueue.find(vhost, queue)
     holders = parts.holders(state)
-    last = {each.incarnation: each.number for each in bounds}
+    last = {each.incarnation: each for each in bounds}
     if not any(each.incarnation in last for each in holders):
         raise Gone(
             f"queue '{parts.name}' has been declared anew or the broker has restarted since its "
             "jobs were counted, so nothing was changed"
         )
-    is_unchanged = {last_ref(each) for each in holders} <= set(map(str, bounds))
+    is_unchanged = {last_ref(each) for each in holders} <= set(bounds)
     if is_unchanged and parts.counts()[state] <= limit:
         return purge_jobs(parts, [state])
     count = 0
-    for holder in holders:
-        for batch in _removals(parts, state, holder, last.get(holder.incarnation, 0)):
+    for holder in (each for each in holders if each.incarnation in last):
+        for batch in _removals(parts, state, holder, last[holder.incarnation]):
             count += sum(remove() for remove in batch[: limit - count])
             if count == limit:
                 return count
@@ -113,13 +113,14 @@ def purge_up_to(
 
 
 def _removals(
-    parts: JobQueue, state: JobState, holder: Holder, last: int
+    parts: JobQueue, state: JobState, holder: Holder, bound: Ref
 ) -> Iterator[list[Callable[[], bool]]]:
-    """Yield batches of functions that each remove a job whose number is at most `last`."""
+    """Yield batches of functions that each remove a job within a bound."""
     if isinstance(holder, DelayedExchange):
         since = 0, 0
         while keys := list(islice(holder.schedule.keys_from(since), BATCH_SIZE)):
-            yield [partial(_cancel_timed, holder, number) for _, number in keys if number <= last]
+            arrivals = [arrival for _, arrival in keys if arrival <= bound.number]
+            yield [partial(_cancel_timed, holder, each) for each in arrivals]
             since = keys[-1][0], keys[-1][1] + 1
         return
     check_purge(holder)
@@ -127,7 +128,7 @@ def _removals(
     def is_selected(entry: Entry) -> bool:
         is_retrying = isinstance(holder, QuorumQueue) and entry in holder.delayed
         has_state = holder is not parts.work or is_retrying == (state == "retrying")
-        return has_state and entry.seq <= last
+        return has_state and bound.covers(entry)
 
     for batch in (staged_entries if holder in parts.places else queued_entries)(holder):
         yield [partial(remove_entry, entry) for entry in filter(is_selected, batch)]
