@@ -10,7 +10,7 @@ from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote, quote_plus, unquote_plus
 
-from ...model.exchanges import Binding, Exchange
+from ...model.exchanges import Binding, DelayedExchange, Exchange
 from ...model.statistics import exchange_counts
 from ...model.vhost import VHost
 from ...wire.fields import Table
@@ -40,6 +40,9 @@ def _fields(request: ApiRequest) -> Fields[ExchangeInVHost]:
         "internal": lambda it: it.exchange.internal,
         "arguments": lambda it: as_json(it.exchange.arguments),
         "policy": _policy_name,
+        "messages_delayed": lambda it: (
+            it.exchange.held if isinstance(it.exchange, DelayedExchange) else OMITTED
+        ),
         "message_stats": lambda it: node.message_stats(
             exchange_identity(*it), exchange_counts(it.exchange)
         ),

@@ -141,6 +141,20 @@ async function loadExisting(kind, item) {
   return found;
 }
 
+// Returns the current item, and the form's values with the changes that others have made since it showed `item`.
+async function withOtherChanges(kind, item, values) {
+  if (!item) return [values];
+  const current = await loadExisting(kind, item);
+  const merged = { ...values };
+  const [shown, latest] = [item, current].map((each) => kind.fields(each).map(({ value }) => String(value ?? "")));
+  for (const [at, { name, title }] of kind.fields(item).entries()) {
+    if (shown[at] === latest[at]) continue;
+    if (values[name] !== shown[at]) throw new Error(`Someone else has changed the field ${title} in the meantime. Open the form again.`);
+    merged[name] = latest[at];
+  }
+  return [merged, current];
+}
+
 function edit(kind, item) {
   dialogForm({
     title: item ? `Edit ${kind.noun}` : `Add a ${kind.noun}`,
@@ -149,12 +163,10 @@ function edit(kind, item) {
     async review(values) {
       // A PUT would replace the existing item without a warning.
       if (!item && (await load(kind, values))) throw new Error(`This ${kind.noun} already exists. Edit it instead.`);
-      return kind.review?.(values, item);
+      return kind.review?.(...(await withOtherChanges(kind, item, values)));
     },
     async act(values) {
-      // Fields that the form does not show, such as the password hash, may have changed since it was opened.
-      const current = item && (await loadExisting(kind, item));
-      await call("PUT", kind.apiPath(values), kind.body(values, current));
+      await call("PUT", kind.apiPath(values), kind.body(...(await withOtherChanges(kind, item, values))));
     },
   });
 }

@@ -247,17 +247,19 @@ function showReview(element, content, buttonText) {
   submit.textContent = buttonText;
 }
 
-// Returns whether a form already shows this review, or there is nothing to review.
+// Returns whether a form already shows this review, or there is nothing to review. A review with the same `key`
+// but other counts is shown only once more, or a change for a busy queue could never be confirmed.
 function isReviewed(element, content) {
   const shown = element.querySelector(".review").firstElementChild;
-  return !content || (shown !== null && (shown.key ?? shown.textContent) === (content.key ?? content.textContent));
+  if (!content || shown?.textContent === content.textContent) return true;
+  content.isRecount = content.key !== undefined && shown?.key === content.key;
+  return content.isRecount && shown.isRecount;
 }
 
 // An inline form. `act(values)` may be async; if it throws, the error is shown above the buttons.
 //
 // `review(values)` runs before `act`, and may return an element with the consequences. The form shows it, and acts
-// only if the next submission has the same review. Reviews are compared by their `key`, or else by their text.
-// `reviewed` is a review to show from the start.
+// only if the next submission has the same review. `reviewed` is a review to show from the start.
 export function form({ fields, action, act, review, reviewed, danger, key, extra }) {
   async function reviewAndAct(element) {
     const found = values(element, fields);

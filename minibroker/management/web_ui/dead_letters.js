@@ -7,6 +7,7 @@ import { deadLetterTarget, settingsOf } from "./features.js";
 const MAX_WORK = 30_000;
 // A `Worker` publishes its dead letters itself, so only the name identifies their queue.
 export const WORKER_SUFFIX = ".dead";
+export const RESULTS_SUFFIX = ".job-results";
 
 const JOB_DELAY_QUEUE = /\.(delay|retry)\.|^celery_delayed_/; // of a `Worker` or of Celery
 

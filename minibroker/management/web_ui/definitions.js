@@ -5,7 +5,7 @@ import { count, h } from "./dom.js";
 import { actionButton, callout, card, dialogForm, itemList, warningList } from "./components.js";
 import { icon } from "./icons.js";
 import { stringifyJson } from "./json.js";
-import { preview } from "./previews.js";
+import { LOSSES, preview } from "./previews.js";
 
 const LISTS = ["vhosts", "users", "permissions", "topic_permissions", "exchanges", "queues", "bindings", "policies", "parameters", "global_parameters"];
 const REPORT = "?changes=true";
@@ -44,12 +44,11 @@ async function reviewImport(file) {
   if (changes.removes_last_administrator) throw new Error("it would leave no administrator who can log in.");
   const { losses = [], changed, left_out: leftOut, inactive } = changes;
   const lists = [
-    warningList("Messages will be removed", losses),
+    warningList(LOSSES, losses),
     warningList("Will be overwritten", changed),
     warningList("Will be left out", leftOut),
     warningList("Will be stored, but without effect", inactive),
   ];
-  // The key omits the message counts, which change all the time in a busy queue.
   return lists.some(Boolean) && h("div", { key: JSON.stringify([losses.length, changed, leftOut]) }, lists);
 }
 

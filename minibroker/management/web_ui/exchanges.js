@@ -4,7 +4,8 @@ import { call, path } from "./api.js";
 import { count, exchangeName, h, viewUrl } from "./dom.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import {
-  badge, badges, button, card, confirm, definitionList, dialogForm, emptyState, nameLink, nameText, pairs, rateCell, readTable, routingKey, table,
+  actionButton, badge, badges, button, callout, card, confirm, definitionList, dialogForm, emptyState, nameLink, nameText, pairs, rateCell,
+  readTable, routingKey, table,
 } from "./components.js";
 import { vhostField } from "./pickers.js";
 import { publishForm } from "./publishing.js";
@@ -95,10 +96,23 @@ function bind(page, vhost, name) {
   });
 }
 
-function remove(page, { vhost, name }, bindings) {
-  confirm(`Delete exchange ${name} and its ${count(bindings.length, "binding")}?`, "Delete", async () => {
-    await call("DELETE", path("exchanges", vhost, name));
-    page.go("#/exchanges");
+async function remove(page, { vhost, name }, bindings) {
+  const apiPath = path("exchanges", vhost, name);
+  async function review() {
+    const { messages_delayed: held } = await call("GET", apiPath);
+    return held > 0 && h("div", { key: "held" }, callout("warn", `This also deletes the delayed messages or jobs that it holds: ${count(held)} now.`));
+  }
+  dialogForm({
+    title: `Delete exchange ${name} and its ${count(bindings.length, "binding")}?`,
+    fields: [],
+    reviewed: await review(),
+    review,
+    action: "Delete",
+    danger: true,
+    async act() {
+      await call("DELETE", apiPath);
+      page.go("#/exchanges");
+    },
   });
 }
 
@@ -110,6 +124,7 @@ function summary(found) {
     ["Virtual host", nameText(found.vhost)],
     typeof alternate === "string" && ["Alternate exchange", nameLink(exchangeName(alternate), viewUrl("exchanges", found.vhost, alternate))],
     ["Arguments", pairs(found.arguments) ?? h("span", { class: "muted" }, "none")],
+    found.messages_delayed !== undefined && ["Delayed messages", count(found.messages_delayed)],
     found.policy && ["Policy", nameLink(found.policy, "#/policies")],
   ]);
   return h(
@@ -169,7 +184,7 @@ export const exchange = {
       page.may("write", vhost, name) && button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
       page.may("read", vhost) && h("a", { class: "button", href: historyUrl(found) }, "Message history"),
       h("a", { class: "button", href: `#/try?${new URLSearchParams({ vhost, exchange: name })}` }, "Test routing"),
-      name !== "" && !name.startsWith("amq.") && page.may("configure", vhost, name) && button("Delete exchange …", () => remove(page, found, bindings), "danger"),
+      name !== "" && !name.startsWith("amq.") && page.may("configure", vhost, name) && actionButton(page, "Delete exchange …", () => remove(page, found, bindings), "danger"),
     ];
   },
   show(page) {

@@ -5,7 +5,7 @@ import { h, viewUrl } from "./dom.js";
 import { ruleText, TITLES } from "./jobs.js";
 import { etaText } from "./message_parts.js";
 
-const JOB_QUEUES = "job-queues";
+export const JOB_QUEUES = "job-queues";
 
 export const jobsUrl = ({ vhost, name }, state) => `${viewUrl("queues", vhost, name)}?jobs=${state}`;
 

@@ -1,13 +1,13 @@
 // A work queue's jobs by state, wherever they wait. A job's row opens to its details and actions.
 
 import { call, path } from "./api.js";
-import { actionButton, button, confirm, definitionList } from "./components.js";
-import { WORKER_SUFFIX } from "./dead_letters.js";
+import { actionButton, button, confirm, definitionList, dialogForm } from "./components.js";
+import { RESULTS_SUFFIX, WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, h } from "./dom.js";
 import { stringifyJson } from "./json.js";
 import { MessageDetail, section } from "./message_detail.js";
 import { MessageList } from "./message_list.js";
-import { dateText, etaText } from "./message_parts.js";
+import { dateText, etaText, summary } from "./message_parts.js";
 import { queueSource } from "./messages.js";
 import { Pages } from "./pages.js";
 
@@ -19,7 +19,6 @@ const BY_INTEREST = ["failed", "retrying", "delayed", "running", "ready", "done"
 const NOTE_TITLES = { delayed: "Due", retrying: "Due", running: "Progress" };
 const RESULTS = { cancel: "cancelled", retry: "retried", discard: "discarded" };
 
-const nameOf = ({ id }) => (id ? `job ${id}` : "this job");
 const dueText = ({ localDue }) => (localDue > Date.now() ? `in ${duration(localDue - Date.now())}` : "due now");
 const progressText = ({ progress }) => (progress === null ? null : stringifyJson(progress));
 
@@ -72,6 +71,7 @@ export class Jobs {
   async fetch(fields, options) {
     const found = await call("POST", `${this.apiPath}/jobs`, { ...fields, truncate: 0 }, { exact: true, ...options });
     if ("schedule" in found && !fields.query) this.schedule = found.schedule;
+    this.canCancelRunning = found.can_cancel_running;
     const now = Date.now(); // the broker's clock may differ
     return { ...found, messages: found.messages.map((each) => ({ ...each, id: each.properties.message_id, localDue: now + each.due_in })) };
   }
@@ -95,11 +95,21 @@ export class Jobs {
   }
 
   actions(job) {
-    const confirmed = (verb, title) => button(`${title} job …`, () => confirm(`${title} ${nameOf(job)}?`, "Remove the job", () => this.change(verb, job)), "small");
+    const ask = (verb) =>
+      dialogForm({
+        title: `Remove ${job.id ? `job ${job.id}` : "this job"}?`,
+        details: h("p", { class: "summary" }, summary(job)), // jobs can share an ID
+        fields: [],
+        action: "Remove the job",
+        danger: true,
+        act: () => this.change(verb, job),
+      });
+    const confirmed = (verb, title) => button(`${title} job …`, () => ask(verb), "small");
     const retry = this.page.may("write", this.vhost, "") && actionButton(this.page, "Retry job", () => this.change("retry", job), "small");
     if (job.state === "failed") return [retry, confirmed("discard", "Discard")];
-    const isNextRun = job.id === SCHEDULE_ID && job.state !== "running"; // the workers would send it again
-    return job.state !== "done" && !isNextRun && confirmed("cancel", "Cancel");
+    // The workers would send a schedule's next run again.
+    const isCancellable = job.state === "running" ? this.canCancelRunning : job.state !== "done" && job.id !== SCHEDULE_ID;
+    return isCancellable && confirmed("cancel", "Cancel");
   }
 
   async purge() {
@@ -117,7 +127,7 @@ export class Jobs {
     const tab = ([state, total]) =>
       h(
         "button",
-        { type: "button", class: state === "failed" && total > 0 && "danger", "aria-pressed": String(state === this.state), onclick: () => this.page.setQuery({ jobs: state }) },
+        { type: "button", class: state === "failed" && total > 0 && "danger", disabled: !this.mayRead(state), "aria-pressed": String(state === this.state), onclick: () => this.page.setQuery({ jobs: state }) },
         `${TITLES[state]} (${count(total)})`,
       );
     return h("div", { class: "message-tabs", role: "group", "aria-label": "Jobs to show" }, Object.entries(counts).map(tab));
@@ -139,10 +149,17 @@ export class Jobs {
     }, PROGRESS_INTERVAL);
   }
 
+  // Finished jobs are in queues of their own, to which the permissions apply.
+  mayRead(state) {
+    const suffix = { failed: WORKER_SUFFIX, done: RESULTS_SUFFIX }[state];
+    return !suffix || this.page.may("read", this.vhost, this.queue + suffix);
+  }
+
   // `counts` has the number of jobs in each state, and `stamp` changes with the work queue's messages.
   show(counts, stamp) {
     const chosen = this.page.query.get("jobs");
-    const state = Object.hasOwn(TITLES, chosen) ? chosen : (this.state ?? BY_INTEREST.find((each) => counts[each]) ?? "failed");
+    const readable = BY_INTEREST.filter((each) => this.mayRead(each));
+    const state = readable.includes(chosen) ? chosen : (this.state ?? readable.find((each) => counts[each]) ?? readable[0]);
     if (state !== this.state) this.select(state);
     const { query, schedule } = this;
     const total = counts[state] ?? 0;

@@ -27,14 +27,14 @@ export class Login {
   start(isOpen) {
     const stored = sessionStorage.getItem(KEY);
     if (stored !== null) return this.use(stored || null);
-    if (isOpen) return this.logInAutomatically();
-    this.use(null);
+    if (isOpen) this.logInAutomatically();
+    else this.use(null);
     this.offers = new Set();
-    this.tabs.postMessage({ type: "request" }); // no tab may answer, so the form is shown meanwhile
+    this.tabs.postMessage({ type: "request" }); // no tab may answer, so the page does not wait
   }
 
   receive({ type, login }) {
-    if (this.isAutomatic) return;
+    if (this.isAutomatic && type !== "offer") return;
     if (type === "request" && currentLogin()) this.tabs.postMessage({ type: "offer", login: currentLogin() });
     if (type === "offer" && this.offers && !this.offers.has(login)) this.tryOffer(login);
     if (type === "logout") {

@@ -299,7 +299,7 @@ export function historyDetail(page, vhost, id) {
   const send = (edits) =>
     call("POST", `${apiPath}/resend`, edits).catch((error) => {
       if (error.code !== "gone") throw error;
-      page.notify(`${error.message} Nothing was sent.`, "warn");
+      page.notify(`${error.message}. Nothing was sent.`, "warn");
     });
   return new MessageDetail(page, vhost, {
     async load() {

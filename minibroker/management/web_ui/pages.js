@@ -74,7 +74,7 @@ export class Pages {
       return response;
     } catch (error) {
       if (error.code !== "gone") throw error;
-      this.page.notify(`${error.message} The list has been reloaded.`, "warn");
+      this.page.notify(`${error.message}. The list has been reloaded.`, "warn");
       this.reload();
       return null;
     }

@@ -5,6 +5,7 @@ import { callout, itemList, nameText, warningList } from "./components.js";
 import { count, h } from "./dom.js";
 
 const MAX_NAMES = 50;
+export const LOSSES = "Messages will be removed, and more if the queues grow";
 
 // Calls one of MiniBroker's preview endpoints. Returns null for RabbitMQ, which has none.
 export async function preview(method, apiPath, body) {
@@ -33,14 +34,13 @@ export async function reviewPolicy({ vhost, name, pattern }, body) {
   const { queues } = found;
   const losses = queues.flatMap((queue) => queue.losses.map((loss) => ["Queue ", h("b", null, nameText(queue.name)), ` ${loss}.`]));
   const applied = ({ policy }) => policy !== name && ` (${policy === null ? "no policy" : `policy ${policy}`} will apply)`;
-  // The key omits the counts, or a policy for a busy queue could never be confirmed.
   const key = JSON.stringify(queues.flatMap((queue) => queue.losses.map(() => queue.name)));
   return (
     queues.length > 0 &&
     h(
       "div",
       { key },
-      warningList("Messages will be removed", losses),
+      warningList(LOSSES, losses),
       queueList(`Matches or affects ${count(queues.length, "queue")}`, queues.map((queue) => [nameText(queue.name), applied(queue)])),
     )
   );

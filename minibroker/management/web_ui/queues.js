@@ -6,6 +6,7 @@ import { connectionLink, givenNames, NAMES } from "./connections.js";
 import { declareQueue } from "./declare_queue.js";
 import { count, exchangeName, h, size, viewUrl } from "./dom.js";
 import { deadLetterTarget, FEATURE_COLUMNS, featureBadges, settingsOf, typeBadge } from "./features.js";
+import { JOB_QUEUES } from "./job_queues.js";
 import { Jobs } from "./jobs.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { Messages } from "./messages.js";
@@ -128,7 +129,7 @@ async function remove(page, { vhost, name }) {
     action: "Delete",
     danger: true,
     async act({ isUnlimited }) {
-      await call("DELETE", ref ? `${apiPath}?${new URLSearchParams({ ref, ...(!isUnlimited && { limit: messages }) })}` : apiPath);
+      await call("DELETE", ref ? `${apiPath}?${new URLSearchParams(isUnlimited ? { ref } : { up_to: ref })}` : apiPath);
       page.go("#/queues");
     },
   });
@@ -141,7 +142,8 @@ export const queue = {
   title: ([, name]) => name,
   paths(names, page) {
     const hasConsumers = page.data(queuePath(names))?.consumers > 0;
-    return [queuePath(names), bindingsPath(names), ...(hasConsumers ? [NAMES] : []), ...(page.state.messages?.paths() ?? [])];
+    const extras = [hasConsumers && NAMES, page.failure(queuePath(names)) && JOB_QUEUES].filter(Boolean);
+    return [queuePath(names), bindingsPath(names), ...extras, ...(page.state.messages?.paths() ?? [])];
   },
   badges(page) {
     const found = page.data(queuePath(page.names));
@@ -154,17 +156,22 @@ export const queue = {
     return [
       page.may("write", vhost, "") && button("Publish …", () => publishForm(page, vhost, { key: name }), "main"),
       page.may("read", vhost, name) && h("a", { class: "button", href: `#/messages?${new URLSearchParams({ vhost, queue: name })}` }, "Message history"),
-      page.may("configure", vhost, name) && actionButton(page, "Delete queue …", () => remove(page, found), "danger"),
+      page.may("configure", vhost, name) && !found.exclusive && actionButton(page, "Delete queue …", () => remove(page, found), "danger"),
     ];
   },
   show(page) {
     const [vhost, name] = page.names;
     const found = page.data(queuePath(page.names));
-    if (!found) return page.missing(queuePath(page.names), `Queue ${name} does not exist in virtual host ${vhost}.`);
-    const stats = found.message_stats ?? {};
     const mayRead = page.may("read", vhost, name);
+    const jobs = (counts, stamp) => mayRead && counts && (page.state.jobs ??= new Jobs(page, vhost, name)).show(counts, stamp);
+    if (!found) {
+      // Delayed and failed jobs outlast their queue.
+      const counts = page.data(JOB_QUEUES)?.find((each) => each.vhost === vhost && each.name === name)?.counts;
+      const missing = page.missing(queuePath(page.names), `Queue ${name} does not exist in virtual host ${vhost}.`);
+      return missing && [missing, Object.values(counts ?? {}).some(Boolean) && jobs(counts)];
+    }
+    const stats = found.message_stats ?? {};
     const messages = mayRead ? (page.state.messages ??= new Messages(page, vhost, name, "last_ref" in found)) : null;
-    const jobs = mayRead && found.job_counts ? (page.state.jobs ??= new Jobs(page, vhost, name)) : null;
     const stamp = JSON.stringify([found.last_ref, found.messages, stats.deliver_get, stats.ack]);
     const bindings = page.data(bindingsPath(page.names)) ?? [];
     return [
@@ -173,7 +180,7 @@ export const queue = {
         { class: "queue-summary", key: "summary" },
         charts(found, stats),
         h("div", { class: "columns" }, h("section", null, bindingsOf(bindings, vhost)), h("section", null, consumersOf(page, found))),
-        jobs?.show(found.job_counts, stamp),
+        jobs(found.job_counts, stamp),
       ),
       h("div", { key: "messages" }, messages?.show(found, stamp) ?? [h("h2", null, "Messages"), emptyState("You may not read the messages of this queue.")]),
       h("div", { key: "settings" }, settings(found)),

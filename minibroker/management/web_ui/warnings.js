@@ -5,7 +5,7 @@
 
 import { clientName, errorsUrl, lastTime, refusedUrl } from "./client_errors.js";
 import { badge, nameLink } from "./components.js";
-import { WORKER_SUFFIX } from "./dead_letters.js";
+import { RESULTS_SUFFIX, WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, exchangeName, h, viewUrl } from "./dom.js";
 import { icon } from "./icons.js";
 import { jobsUrl } from "./job_queues.js";
@@ -166,7 +166,7 @@ function ofQueues(vhosts, flow, now) {
   const [full, stalled, unread, dead, unrouted] = [[], [], [], [], []];
   for (const routes of vhosts) {
     for (const queue of routes.queues.values()) {
-      if (!queue.messages || queue.type === "stream" || routes.holdsFailedJobs(queue)) continue;
+      if (!queue.messages || queue.type === "stream" || routes.holdsFailedJobs(queue) || queue.name.endsWith(RESULTS_SUFFIX)) continue;
       if (rejectsPublishes(queue)) full.push(queue);
       else if (flow.stalledFor(queue, now)) stalled.push(queue);
       else if (queue.consumers || !queue.messages_ready || flow.isBeingRead(queue, now)) continue;

@@ -43,7 +43,7 @@ def test_a_queue_that_is_declared_anew_loses_nothing(open_page, url, broker, cha
     expect(page.get_by_role("dialog")).to_contain_text("its 1 message?")
     publish("q", b"fourth")
     confirm(page)
-    expect(page.get_by_role("dialog")).to_contain_text("now has 2 messages")
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("was not deleted")
     assert bodies(broker) == [b"third", b"fourth"]
     page.get_by_label("even if more messages").check()
     confirm(page)

@@ -83,6 +83,11 @@ def test_failed_jobs_with_one_id_are_changed_and_counted_as_shown(open_page, url
     page.go_back()
     expect(failed).to_have_text("3 jobs failed")
 
+    channel.delete_queue("jobs")
+    page.goto(f"{url}/#/jobs")
+    page.get_by_role("row", name="not declared").get_by_role("link", name="3").click()
+    expect(rows).to_have_count(3)
+
 
 def test_a_job_shows_its_progress_and_result_and_schedules_are_listed(open_page, url, broker):
     worker, steps = Worker(broker), SimpleQueue()

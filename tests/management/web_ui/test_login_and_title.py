@@ -76,10 +76,10 @@ def test_a_login_is_passed_on_after_the_first_tab_has_closed(open_page, url, ada
     expect_heading(new_tab(second, url), "Overview")
 
 
-def test_the_automatic_guest_login_does_not_involve_other_tabs(open_page, url):
+def test_the_automatic_guest_login_is_not_stored(open_page, url):
     tab = new_tab(open_page(url), url)
     expect_heading(tab, "Overview")
-    assert tab.evaluate("sent") == stored(tab) == []
+    assert (tab.evaluate("sent"), stored(tab)) == (["request"], [])
 
 
 def test_logging_out_logs_out_every_tab(open_page, url, ada):

@@ -57,8 +57,11 @@ def test_a_policy_names_its_queues_and_their_losses(open_page, url, broker, orde
     click_in_row(page, "roomy", "Delete")
     expect(dialog).to_contain_text("orders (policy tight will apply)")
     expect(dialog).to_contain_text("drops 8 of its 10")
-    publish("orders", b"a busy queue does not prevent the confirmation")
-    finish(page, "Delete")
+    publish("orders", b"a higher count is shown first")
+    click(page, "Delete")
+    expect(dialog).to_contain_text("drops 9 of its 11")
+    publish("orders", b"but a busy queue does not prevent the confirmation")
+    finish(page, "Confirm")
     assert orders.message_count == 2
 
     broker._materialize_guest()
@@ -135,9 +138,33 @@ def test_user_forms_prevent_a_lockout_and_keep_a_new_password(open_page, url, br
     broker.change_password("ann", "new")
     finish(page, "Save")
     assert broker.users.verify("ann", b"new")
+
+    click_in_row(page, "ann", "Edit")
+    fill(page, Password="newer")
+    broker.add_user("ann", "management", password="new")
+    finish(page, "Save")
+    expect(page.get_by_role("row", name="ann")).to_contain_text("management")
+    assert broker.users.verify("ann", b"newer")
+    click_in_row(page, "ann", "Edit")
+    fill(page, Tags="monitoring")
+    broker.add_user("ann", "policymaker", password="new")
+    click(page, "Save")
+    expect(dialog.get_by_role("alert")).to_contain_text("Someone else has changed the field Tags")
+    finish(page, "Cancel")
+
     click_in_row(page, "ann", "Delete")
     finish(page, "Delete")
     assert list(broker.users.by_name) == ["guest"]
+
+
+def test_deleting_an_exchange_names_the_messages_that_it_holds(open_page, url, channel, publish):
+    channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+    publish("orders", b"x", "later", headers={"x-delay": 3_600_000})
+    page = open_page(f"{url}/#/exchanges/%2F/later")
+    page.get_by_role("button", name="Delete exchange").click()
+    expect(page.get_by_role("dialog")).to_contain_text("messages or jobs that it holds: 1 now")
+    finish(page, "Delete")
+    assert "later" not in channel.vhost.exchanges
 
 
 def test_the_queue_form_points_out_arguments_without_effect(open_page, url, broker):

@@ -112,6 +112,9 @@ def test_guest_can_switch_user_and_a_revoked_login_ends(open_page, url, broker, 
     expect_user(page, "ada")
     page.reload()
     expect_user(page, "ada")
+    with page.context.new_page() as tab:
+        tab.goto(url)
+        expect_user(tab, "ada")
 
     page.evaluate(INTERCEPT)
     broker.add_user("ada", "administrator", password="changed")
