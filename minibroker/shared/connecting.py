@@ -101,7 +101,9 @@ def connect_with(
     request = {"service": service, "installation": handshake.INSTALLATION, **options.to_dict()}
     launch: Launch | None = None
     while True:
-        left = None if timeout is None else max(POLL_INTERVAL, min(timeout, start_end - monotonic()))
+        left = (
+            None if timeout is None else max(POLL_INTERVAL, min(timeout, start_end - monotonic()))
+        )
         sock = try_request(path, request, left)
         if sock is not None:
             if launch is not None:
