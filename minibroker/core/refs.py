@@ -42,9 +42,8 @@ class Ref(NamedTuple):
         return cls(int(found[1]), found[2], int(found[3] or -1))
 
     def __str__(self) -> str:
-        return f"{self.number}@{self.incarnation}" + (
-            "" if self.returns < 0 else f".{self.returns}"
-        )
+        returns = "" if self.returns < 0 else f".{self.returns}"
+        return f"{self.number}@{self.incarnation}{returns}"
 
     def check(self, queue: BaseQueue) -> None:
         """Raise `Gone` unless the ref is from this incarnation of a queue."""

@@ -3,6 +3,7 @@
 import pytest
 
 from minibroker import Broker, Properties
+from minibroker.model.flow_control import DISK
 from minibroker_client import JobClient, Worker
 
 from ..client.workers.flavours import Gate
@@ -90,6 +91,13 @@ def test_a_confirmed_count_covers_no_message_that_was_unacked(api, channel, verb
     selection = {"up_to": bound} if verb == "delete" else {"up_to": [bound], "state": "ready"}
     api("POST", f"{Q}/{verb}", selection | {"limit": 2})
     assert bodies(api) == (["unacked", "requeued"] if returns else [])
+
+
+def test_a_bounded_purge_works_while_the_disk_blocks_publishers(api, broker, channel):
+    fill(channel, "a")
+    with broker._model.lock:
+        broker._model.flow_control.block(DISK, lambda: DISK)
+    assert api("POST", f"{Q}/delete", {"up_to": api.get(Q)["last_ref"]}).json["count"] == 1
 
 
 def test_a_queue_is_not_deleted_with_messages_that_came_later(api, channel):

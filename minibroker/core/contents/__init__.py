@@ -433,6 +433,8 @@ class Contents:
             move = Move(host, queue, target, numbers, limit, keep_source)
             move.dry_run, move.bound = dry_run, self._bound or move.bound
 
+        never_waits = dry_run or (target is None and numbers is None)  # a purge frees disk space
+
         def is_over() -> bool:
             self._ensure_open()
             return queue.deleted
@@ -442,7 +444,8 @@ class Contents:
             uses_reserve = host.flow_control.is_disk_full and not (
                 keep_source or (host.journal is not None and host.journal.committer.failed)
             )
-            if DISK in (host.flow_control.blocked_reason or "") and not (uses_reserve or dry_run):
+            is_blocked = DISK in (host.flow_control.blocked_reason or "")
+            if is_blocked and not (uses_reserve or never_waits):
                 host.flow_control.wait(None, is_over)
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
