@@ -97,6 +97,7 @@ def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
     near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     near.publish(*NUMBERS)
+    proxy.cut_after = 2000  # the link may finish before the later cuts are armed
     with running(link(target=proxy.url(scheme), confirm_window=20)) as forwarder:
         for number in range(1, 5):
             wait_until(lambda number=number: forwarder.health().forwarded >= number * 50)
@@ -127,7 +128,8 @@ def test_a_lost_source_redelivers_its_messages(
         wait_until(lambda: far.count() == 0 and forwarder.health().lag == 0)
     messages = near.take()
     assert list(dict.fromkeys(message.body for message in messages)) == NUMBERS
-    assert len({(each.body, each.properties.message_id) for each in messages}) == 300
+    if scheme == "minibroker":  # over AMQP, a redelivered message gets a new ID
+        assert len({(each.body, each.properties.message_id) for each in messages}) == 300
 
 
 @pytest.mark.integration
