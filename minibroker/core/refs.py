@@ -11,14 +11,17 @@ import re
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from ..model.queues import BaseQueue, Entry
-from ..model.queues.browsing import find, last_number
+from ..model.queues.browsing import last_number
 
 if TYPE_CHECKING:
     from ..model.exchanges import DelayedExchange
 
 type Numbering = BaseQueue | DelayedExchange
 """An object that numbers its messages."""
-_REF = re.compile(r"(-?[0-9]{1,18})@([0-9a-f]{1,32})(?:\.([0-9]{1,18}))?")
+MAX_RANGES = 100
+"""The number of ranges of unacked messages in a ref. The last one covers all further ones."""
+_NUMBER = "[0-9]{1,18}"
+_REF = re.compile(rf"(-?{_NUMBER})@([0-9a-f]{{1,32}})((?:\.{_NUMBER}-{_NUMBER}){{0,{MAX_RANGES}}})")
 
 
 class Gone(Exception):
@@ -30,8 +33,8 @@ class Ref(NamedTuple):
 
     number: int
     incarnation: str
-    returns: int = -1
-    """Only in a `last_ref` while messages were unacked: the queue's `settled_without_ack` then."""
+    unacked: tuple[range, ...] = ()
+    """Only in a `last_ref`: the numbers of the messages that were unacked, and so not counted."""
 
     @classmethod
     def parse(cls, text: object) -> Self:
@@ -39,11 +42,12 @@ class Ref(NamedTuple):
         found = _REF.fullmatch(text.strip().lower()) if isinstance(text, str) else None
         if found is None:
             raise ValueError(f"expected a ref such as '3@9f2c41d7', not {text!r:.100}")
-        return cls(int(found[1]), found[2], int(found[3] or -1))
+        ends = (each.split("-") for each in found[3].split(".")[1:])
+        return cls(int(found[1]), found[2], tuple(range(int(a), int(b) + 1) for a, b in ends))
 
     def __str__(self) -> str:
-        returns = "" if self.returns < 0 else f".{self.returns}"
-        return f"{self.number}@{self.incarnation}{returns}"
+        unacked = "".join(f".{each.start}-{each.stop - 1}" for each in self.unacked)
+        return f"{self.number}@{self.incarnation}{unacked}"
 
     def check(self, queue: BaseQueue) -> None:
         """Raise `Gone` unless the ref is from this incarnation of a queue."""
@@ -55,18 +59,13 @@ class Ref(NamedTuple):
 
     def covers_all(self, queue: BaseQueue) -> bool:
         """Return whether a `last_ref` covers every ready message of its queue."""
-        return self.number >= last_number(queue) and not self._has_returns(queue)
+        may_have_returned = bool(self.unacked) and queue.requeued_ready > 0
+        return self.number >= last_number(queue) and not may_have_returned
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether an entry was certainly waiting at the time of a `last_ref`."""
-        if entry.seq > self.number or not self._has_returns(entry.queue):
-            return entry.seq <= self.number
-        seen = find(entry.queue, entry.seq)
-        return seen is not None and seen.cursor.rank % 2 == 1  # it has never been delivered
-
-    def _has_returns(self, queue: BaseQueue) -> bool:
-        """Return whether a message that was unacked, and so not counted, may be ready now."""
-        return self.returns not in {-1, queue.settled_without_ack} and queue.requeued_ready > 0
+        """Return whether an entry was waiting at the time of a `last_ref`."""
+        number = entry.first_seq  # a quorum queue renumbers a requeued entry
+        return number <= self.number and not any(number in each for each in self.unacked)
 
 
 def ref_to(holder: Numbering, number: int) -> str:
@@ -78,8 +77,12 @@ def last_ref(holder: Numbering) -> Ref:
     """Return the ref of the latest arrival, which bounds an action on all waiting messages."""
     if not isinstance(holder, BaseQueue):
         return Ref(holder.arrivals, _incarnation(holder))
-    returns = holder.settled_without_ack if holder.unacked else -1
-    return Ref(last_number(holder), _incarnation(holder), returns)
+    entries = holder.vhost.unacked_entries() if holder.unacked else ()
+    ranges: list[range] = []
+    for number in sorted(each.first_seq for each in entries if each.queue is holder):
+        joins = ranges and (ranges[-1].stop == number or len(ranges) == MAX_RANGES)
+        ranges.append(range(ranges.pop().start if joins else number, number + 1))
+    return Ref(last_number(holder), _incarnation(holder), tuple(ranges))
 
 
 def _incarnation(holder: Numbering) -> str:

@@ -38,7 +38,7 @@ class Selection:
             raise Gone("some of the messages are from an earlier queue, so nothing was changed")
         numbers = [each.number if isinstance(each, Ref) else each for each in chosen]
         limit = body.number("limit", None)
-        return cls(None if given is None else numbers, limit, max(refs, default=None))
+        return cls(None if given is None else numbers, limit, refs[-1] if refs else None)
 
 
 def number_and_ref(body: JsonObject) -> tuple[int, Ref | None]:

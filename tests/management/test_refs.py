@@ -80,17 +80,19 @@ def test_a_confirmed_count_covers_no_later_message(api, channel, later):
 
 
 @pytest.mark.parametrize("verb", ["delete", "purge-jobs"])
-@pytest.mark.parametrize("returns", [True, False])
-def test_a_confirmed_count_covers_no_message_that_was_unacked(api, channel, verb, returns):
-    fill(channel, "unacked", "requeued", "ready")
-    unacked, requeued = (channel.get("q").entry.tag for _ in range(2))
-    channel.reject(requeued, requeue=True)
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_a_confirmed_count_covers_the_counted_messages_despite_requeues(api, channel, verb, kind):
+    channel.delete_queue("q")
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
+    fill(channel, "unacked", "counted", "unacked too", "counted too")
+    first, second, third = (channel.get("q").entry.tag for _ in range(3))
+    channel.reject(second, requeue=True)
     bound = api.get(Q)["last_ref"]
-    if returns:
-        channel.reject(unacked, requeue=True)
+    for tag in (channel.get("q").entry.tag, first, third):
+        channel.reject(tag, requeue=True)
     selection = {"up_to": bound} if verb == "delete" else {"up_to": [bound], "state": "ready"}
-    api("POST", f"{Q}/{verb}", selection | {"limit": 2})
-    assert bodies(api) == (["unacked", "requeued"] if returns else [])
+    assert api("POST", f"{Q}/{verb}", selection | {"limit": 2}).json["count"] == 2
+    assert bodies(api) == ["unacked", "unacked too"]
 
 
 def test_a_bounded_purge_works_while_the_disk_blocks_publishers(api, broker, channel):
@@ -165,6 +167,32 @@ def test_a_running_job_is_cancelled_only_if_its_handler_keeps_results(api, broke
         running = bodies(api, "jobs", state="running")
         gate.open()
     assert (answer["cancelled"], running) == ((True, ["1"]) if keep else (False, ["1", "2"]))
+
+
+def test_delayed_jobs_keep_their_refs_from_stage_to_stage(api, broker, channel, clock):
+    with JobClient(broker) as client:
+        for body in (1, 2, 2):
+            client.send("q", body, message_id="same", delay=900)
+            clock.advance("1500ms")
+        page = api("POST", f"{Q}/jobs", {"state": "delayed"}).json
+        client.send("q", 4, delay=900)
+    clock.advance("5m")
+    first, second, third = page["messages"]
+    assert api("POST", f"{Q}/cancel", {"ref": third["ref"]}).json["cancelled"]
+    assert api("POST", f"{Q}/cancel", {"ref": third["ref"]}).status == 410
+    assert [each["ref"] for each in listed(api, "jobs")[:2]] == [first["ref"], second["ref"]]
+    purge = {"state": "delayed", "up_to": page["last_refs"], "limit": 3}
+    assert api("POST", f"{Q}/purge-jobs", purge).json == {"count": 2}
+    assert bodies(api, "jobs") == ["4"]
+
+
+def test_a_dead_letter_of_another_queue_is_not_retried(api, channel):
+    to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q.dead"}
+    channel.declare_queue("invoices", arguments=to_dead)
+    fill(channel, "a", queue="invoices")
+    channel.reject(channel.get("invoices").entry.tag, requeue=False)
+    response = api("POST", f"{Q}/retry", {"ref": listed(api, "jobs")[0]["ref"]})
+    assert ("failed in queue 'invoices'" in response.reason, bodies(api)) == (True, [])
 
 
 def test_a_search_of_jobs_is_paged_without_gaps(api, channel):

@@ -20,7 +20,6 @@ from ...model.contents import JobResult, Moved, Peek, PeekedMessage
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.flow_control import DISK
-from ...model.jobs import JobQueue
 from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
 from ..refs import Ref
@@ -349,9 +348,7 @@ class Contents:
 
     def _change_job(self, host: VHost, queue: str, operation: Operation, ref: Ref) -> bool:
         """Cancel, retry or discard the job with a ref, and store that; see `change_job`."""
-        with host.lock:
-            self._ensure_open()
-            has_changed = change_job(JobQueue.find(host, queue), operation, ref)
+        has_changed = self._run_steps(host, change_job(host, queue, operation, ref))
         _await_storage(host)
         return has_changed
 

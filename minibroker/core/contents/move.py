@@ -56,7 +56,8 @@ class Move:
         self._predicted_bytes: Counter[str] = Counter()
         """The size of the messages that a dry run has counted, by target queue."""
         self._since = BEGINNING
-        self.bound = Ref(last_number(queue), "")
+        self._last = last_number(queue)
+        self.bound = Ref(self._last, "")
         """The messages that the operation covers, without `numbers`."""
 
     def step(self) -> bool:
@@ -71,14 +72,12 @@ class Move:
         if self.target is None and isinstance(self.queue, Queue) and self._covers_all_ready:
             self.moved.count += Queue.purge(self.queue)  # reads no message
         # The whole batch is loaded before the queue is changed.
-        batch = list(islice(browse_up_to(self.queue, self._since, self.bound.number), BATCH_SIZE))
+        batch = list(islice(browse_up_to(self.queue, self._since, self._last), BATCH_SIZE))
         for seen in batch:
             if self._limit_reached:
                 return False
             if self.bound.covers(seen.entry):
                 self.send(seen.entry)
-            else:
-                self._record_skip("the message may have been unacked when the others were counted")
             self._since = seen.cursor.successor
         return bool(batch)
 

@@ -8,7 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import cast
 
-from ...core.refs import Ref, last_ref
+from ...core.contents.jobs.selected import last_refs
+from ...core.refs import Ref
 from ...errors import AccessRefused, NotAllowed
 from ...jobs.headers import SCHEDULE, SCHEDULE_DUE, SCHEDULE_TIMEZONE, Failures, read_progress
 from ...jobs.names import SCHEDULE_ID
@@ -42,10 +43,9 @@ def _jobs(request: ApiRequest, state: str | None = None) -> object:
     result = job_page_row(perform, listing, shown, request.vhost(), criteria)
     with request.vhost().lock:
         parts = JobQueue.find(request.vhost(), queue)
-        holders = dict.fromkeys(each for state in states for each in parts.holders(state))
         return result | {
             "counts": parts.counts(),
-            "last_refs": [str(last_ref(each)) for each in holders],
+            "last_refs": list(map(str, last_refs(parts, states))),
             "can_cancel_running": any(it.queue == queue for it in parts.vhost.runners.values()),
         }
 

@@ -236,7 +236,9 @@ def _check_as_seen(request: ApiRequest) -> None:
     for name in query.keys() & {"ref", "up_to"}:
         (ref := Ref.parse(query[name])).check(queue)
         if name == "up_to" and _messages(queue) and last_number(queue) > ref.number:
-            text = f"queue '{queue.name}' was not deleted, because more messages have arrived"
+            text = (
+                f"queue '{queue.name}' was not deleted, because messages have arrived or returned"
+            )
             raise ApiError(409, "conflict", text)
 
 

@@ -92,6 +92,11 @@ const KINDS = {
       { name: "name", title: "Name", value: each?.name, required: true, readonly: Boolean(each) },
       { name: "description", title: "Description", value: each?.description },
     ],
+    async reviewDeletion({ name }) {
+      const queues = await call("GET", `${path("queues", name)}?columns=messages`);
+      const messages = queues.reduce((sum, each) => sum + (each.messages ?? 0), 0);
+      return h("p", { key: queues.length }, `It has ${count(queues.length, "queue")} with ${count(messages, "message")}.`);
+    },
     // A PUT resets the fields that it omits, so send the current values again.
     body: ({ description }, each) => ({ description, tags: each?.tags, default_queue_type: each?.default_queue_type }),
   },

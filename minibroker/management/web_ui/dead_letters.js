@@ -133,12 +133,6 @@ export class Routes {
     return this.queues.get(queue.name + WORKER_SUFFIX);
   }
 
-  // Returns whether a queue is the dead-letter queue of a `Worker`, and not the work queue's own dead-letter target.
-  holdsFailedJobs({ name }) {
-    const work = name.endsWith(WORKER_SUFFIX) && this.queues.get(name.slice(0, -WORKER_SUFFIX.length));
-    return Boolean(work) && !this.deadLetterRoutes(work).some((route) => route.has(name));
-  }
-
   // Returns whether a queue is a final destination of dead letters.
   isDeadLetterQueue(queue) {
     if (queue.name.endsWith(WORKER_SUFFIX) && this.queues.has(queue.name.slice(0, -WORKER_SUFFIX.length))) return true;

@@ -96,14 +96,16 @@ function bind(page, vhost, name) {
   });
 }
 
-async function remove(page, { vhost, name }, bindings) {
+async function remove(page, { vhost, name }) {
   const apiPath = path("exchanges", vhost, name);
   async function review() {
-    const { messages_delayed: held } = await call("GET", apiPath);
-    return held > 0 && h("div", { key: "held" }, callout("warn", `This also deletes the delayed messages or jobs that it holds: ${count(held)} now.`));
+    const [{ type, messages_delayed: held }, bindings] = await Promise.all([call("GET", apiPath), call("GET", `${apiPath}/bindings/source`)]);
+    const text = `This ${type} exchange has ${count(bindings.length, "binding")}.`;
+    const loss = held > 0 && callout("warn", `This also deletes the delayed messages or jobs that it holds: ${count(held)} now.`);
+    return h("div", { key: `${text} ${Boolean(loss)}` }, h("p", null, text), loss);
   }
   dialogForm({
-    title: `Delete exchange ${name} and its ${count(bindings.length, "binding")}?`,
+    title: `Delete exchange ${name}?`,
     fields: [],
     reviewed: await review(),
     review,
@@ -177,14 +179,14 @@ export const exchange = {
     return found && badges(badge(found.type, "info"), features(found));
   },
   actions(page) {
-    const [found, bindings = []] = dataOf(page);
+    const [found] = dataOf(page);
     if (!found) return null;
     const { vhost, name } = found;
     return [
       page.may("write", vhost, name) && button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
       page.may("read", vhost) && h("a", { class: "button", href: historyUrl(found) }, "Message history"),
       h("a", { class: "button", href: `#/try?${new URLSearchParams({ vhost, exchange: name })}` }, "Test routing"),
-      name !== "" && !name.startsWith("amq.") && page.may("configure", vhost, name) && actionButton(page, "Delete exchange …", () => remove(page, found, bindings), "danger"),
+      name !== "" && !name.startsWith("amq.") && page.may("configure", vhost, name) && actionButton(page, "Delete exchange …", () => remove(page, found), "danger"),
     ];
   },
   show(page) {

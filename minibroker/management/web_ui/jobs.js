@@ -118,7 +118,8 @@ export class Jobs {
     if (!counts[state]) throw new Error(`Queue ${this.queue} has no ${state} jobs.`);
     confirm(`Delete ${count(counts[state], `${state} job`)}?`, "Delete the jobs", async () => {
       const result = await pages.change(() => call("POST", `${this.apiPath}/purge-jobs`, { state, up_to: bounds, limit: counts[state] }));
-      if (result) this.page.notify(`Deleted ${count(result.count, "job")}.`, "ok");
+      const rest = result?.count < counts[state] ? " The others have changed their state in the meantime." : "";
+      if (result) this.page.notify(`Deleted ${count(result.count, "job")}.${rest}`, rest ? "warn" : "ok");
       pages.goTo([null]);
     });
   }

@@ -37,7 +37,11 @@ export class MessageActions {
 
   async act(verb, pastTense, body) {
     const response = await this.pages.change(() => call("POST", `${this.apiPath}/${verb}`, body));
-    if (response) this.page.notify(resultText(response, pastTense), response.left?.length ? "warn" : "ok");
+    if (response) {
+      const missing = (body.limit ?? 0) - response.left.reduce((sum, each) => sum + each.count, response.count);
+      const left = [...response.left, ...(missing > 0 ? [{ count: missing, reason: "they have left the queue, or a consumer has them" }] : [])];
+      this.page.notify(resultText({ ...response, left }, pastTense), left.length ? "warn" : "ok");
+    }
     this.select([]);
   }
 

@@ -20,6 +20,7 @@ const MQTT_QUEUE = /^mqtt-(retained|will-|subscription-)/;
 
 const item = (href, name, detail) => h("li", null, nameLink(name, href), detail && [" ", badge(detail)]);
 const queueItem = (queue, detail) => item(viewUrl("queues", queue.vhost, queue.name), queue.name, detail);
+const holdsFailedJobs = ({ name, type }) => name.endsWith(WORKER_SUFFIX) && type !== "stream";
 const fullestFirst = (queues) => [...queues].sort((one, other) => other.messages - one.messages);
 
 const itemsOf = (objects, toItem) => ({ items: objects.slice(0, MAX_ITEMS).map(toItem), more: objects.length - MAX_ITEMS });
@@ -111,7 +112,7 @@ function failedTasks(overview, history) {
 // Counts the ready messages of the workers' dead-letter queues, as `job_counts` does.
 function failedJobs(vhosts) {
   const queues = vhosts.flatMap((routes) =>
-    [...routes.queues.values()].filter((each) => each.messages_ready && routes.holdsFailedJobs(each)),
+    [...routes.queues.values()].filter((each) => each.messages_ready && holdsFailedJobs(each)),
   );
   const total = queues.reduce((sum, each) => sum + each.messages_ready, 0);
   const toItem = ({ vhost, name: dead, messages_ready: number }) => {
@@ -166,7 +167,7 @@ function ofQueues(vhosts, flow, now) {
   const [full, stalled, unread, dead, unrouted] = [[], [], [], [], []];
   for (const routes of vhosts) {
     for (const queue of routes.queues.values()) {
-      if (!queue.messages || queue.type === "stream" || routes.holdsFailedJobs(queue) || queue.name.endsWith(RESULTS_SUFFIX)) continue;
+      if (!queue.messages || queue.type === "stream" || holdsFailedJobs(queue) || queue.name.endsWith(RESULTS_SUFFIX)) continue;
       if (rejectsPublishes(queue)) full.push(queue);
       else if (flow.stalledFor(queue, now)) stalled.push(queue);
       else if (queue.consumers || !queue.messages_ready || flow.isBeingRead(queue, now)) continue;

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from operator import is_
@@ -13,6 +13,7 @@ from ....jobs.requests import JobState, Operation
 from ....model.exchanges import DelayedExchange
 from ....model.job_runs import cancel_runs
 from ....model.jobs import Holder, JobQueue
+from ....model.origin import origin_of
 from ....model.queues import BaseQueue, Entry, QuorumQueue
 from ....model.queues.browsing import find
 from ....model.queues.id_index import id_of
@@ -23,15 +24,17 @@ from ..move import Move
 from ..targets import to_work_queue
 from .removing import purge_jobs, remove_entry
 from .scanning import BATCH_SIZE, Steps, queued_entries, staged_entries
+from .staged import CLOCK, find_staged, was_sent_before
 
 
-def change_job(parts: JobQueue, operation: Operation, ref: Ref) -> bool:
+def change_job(vhost: VHost, queue: str, operation: Operation, ref: Ref) -> Steps[bool]:
     """Cancel, retry or discard one job. Return `False` if it is there but cannot be cancelled.
 
     Raises:
         Gone: The job has left the state in which it was listed.
         PreconditionFailed: The work queue cannot accept a retry.
     """
+    parts = JobQueue.find(vhost, queue)
     holders = [*parts.places, parts.work] if operation == "cancel" else [parts.dead]
     holder = {it.incarnation: it for it in holders if it is not None}.get(ref.incarnation)
     changed = None
@@ -43,6 +46,9 @@ def change_job(parts: JobQueue, operation: Operation, ref: Ref) -> bool:
         changed = _change_waiting(parts, operation, entry)
     elif holder is not None and holder is parts.work:
         changed = _cancel_running(holder, ref.number)
+    elif holder is None and operation == "cancel":
+        entry = yield from find_staged(parts, ref)
+        changed = None if entry is None else _change_waiting(parts, operation, entry)
     if changed is None:
         raise Gone(
             "the job has changed its state or the broker has restarted since it was listed, so "
@@ -57,6 +63,12 @@ def _change_waiting(parts: JobQueue, operation: Operation, entry: Entry) -> bool
         return False  # the workers would send the run again
     if operation != "retry":
         return remove_entry(entry)
+    origin = origin_of(entry.queue.original_message(entry), parts.vhost)
+    if origin is not None and origin.queue != parts.name and origin.queue in parts.vhost.queues:
+        raise PreconditionFailed(
+            f"this message failed in queue '{origin.queue}', not in '{parts.name}': requeue it "
+            f"from queue '{entry.queue.name}' instead"
+        )
     move = Move(parts.vhost, entry.queue, partial(to_work_queue, parts.vhost, parts.name))
     move.send(entry)
     if move.moved.left:
@@ -84,6 +96,12 @@ def _cancel_timed(timer: DelayedExchange, arrival: int) -> bool:
     return message is not None
 
 
+def last_refs(parts: JobQueue, states: Iterable[JobState]) -> list[Ref]:
+    """Return the bounds for the present jobs of some states. Requires the broker lock."""
+    holders = dict.fromkeys(each for state in states for each in parts.holders(state))
+    return [*map(last_ref, holders), Ref(parts.vhost.now(), CLOCK)]
+
+
 def purge_up_to(
     vhost: VHost, queue: str, state: JobState, bounds: Sequence[Ref], limit: int
 ) -> Steps[int]:
@@ -103,8 +121,8 @@ def purge_up_to(
     if is_unchanged and parts.counts()[state] <= limit:
         return purge_jobs(parts, [state])
     count = 0
-    for holder in (each for each in holders if each.incarnation in last):
-        for batch in _removals(parts, state, holder, last[holder.incarnation]):
+    for holder in holders:
+        for batch in _removals(parts, state, holder, last):
             count += sum(remove() for remove in batch[: limit - count])
             if count == limit:
                 return count
@@ -113,9 +131,10 @@ def purge_up_to(
 
 
 def _removals(
-    parts: JobQueue, state: JobState, holder: Holder, bound: Ref
+    parts: JobQueue, state: JobState, holder: Holder, bounds: dict[str, Ref]
 ) -> Iterator[list[Callable[[], bool]]]:
-    """Yield batches of functions that each remove a job within a bound."""
+    """Yield batches of functions that each remove a job within the bounds, by incarnation."""
+    bound, counted_at = (bounds.get(it, Ref(0, "")) for it in (holder.incarnation, CLOCK))
     if isinstance(holder, DelayedExchange):
         since = 0, 0
         while keys := list(islice(holder.schedule.keys_from(since), BATCH_SIZE)):
@@ -126,6 +145,8 @@ def _removals(
     check_purge(holder)
 
     def is_selected(entry: Entry) -> bool:
+        if state == "delayed" and was_sent_before(entry, counted_at.number):
+            return True  # it may have moved to another stage
         is_retrying = isinstance(holder, QuorumQueue) and entry in holder.delayed
         has_state = holder is not parts.work or is_retrying == (state == "retrying")
         return has_state and bound.covers(entry)
