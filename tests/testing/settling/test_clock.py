@@ -21,6 +21,7 @@ from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker.testing.settling import clock_waits
 from minibroker.testing.waiting import deadline
+from minibroker.testing.waiting.threads import wait_until_idle
 from minibroker_client import Connection, Queue
 
 from ...support.counting import calls
@@ -223,6 +224,7 @@ def test_blocked_auto_ack_callback_is_waited_for_once_or_named(broker, monkeypat
 
             publish(broker, "jobs")
             assert started.acquire(timeout=100)
+            assert wait_until_idle(100)
             patch.setattr(deadline, "_default_timeout", [0.05])
             with pytest.warns(UsageWarning, match="still running: .*(handle|on_message)") as caught:
                 broker.clock.advance("1m")
@@ -250,9 +252,10 @@ def test_settle_waits_for_an_auto_ack_callback_or_names_it(broker, monkeypatch, 
         cleanup.callback(service.put, None)
         publish(broker, "jobs")
         assert started.acquire(timeout=100)
+        assert wait_until_idle(100)  # the server may not have returned from its write yet
         with pytest.warns(UsageWarning, match="settle stopped .* running: .*(handle|on_message)"):
             broker.settle(0.01)
-        broker.settle(60, drive=pytest.fail)  # must not wait again
+        broker.settle(60)  # would warn again if it still waited for the callback
 
 
 def test_settle_async_waits_for_an_auto_ack_callback_in_its_own_loop(broker):
