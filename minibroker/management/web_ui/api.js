@@ -8,7 +8,7 @@ const POLL_INTERVAL = 1000; // milliseconds between polls of a broker that has n
 const MAX_RETRY_DELAY = 5000; // the longest wait between reconnect attempts, in milliseconds
 const DOT_SEGMENT = /^[^?]*\/\.\.?(\/|\?|$)/;
 
-export const NO_RESPONSE = "The broker did not respond.";
+const NO_RESPONSE = "The broker did not respond.";
 
 // One login. `credentials` are for HTTP Basic authentication, in Base64.
 let session = { credentials: null, onRevoked: null };

@@ -1,7 +1,7 @@
 // The entry point: routing between views, and their shared API responses, notices and login.
 
 import { ACCESS, hasAccess, hasTag, isTag, WHOAMI } from "./access.js";
-import { currentLogin, NO_RESPONSE, Watch } from "./api.js";
+import { currentLogin, Watch } from "./api.js";
 import { clientErrors } from "./client_errors.js";
 import { channels, connection, connections } from "./connections.js";
 import { definitions } from "./definitions.js";
@@ -218,9 +218,6 @@ function onLoginChanged() {
 }
 
 function onConnectionChanged(changed, reason) {
-  if (changed === "live" && state === "lost") {
-    for (const error of document.querySelectorAll("form .error")) if (error.textContent === NO_RESPONSE) show(error);
-  }
   if (changed === state && reason === lostReason) return;
   [state, lostReason] = [changed, reason];
   draw();
