@@ -7,7 +7,6 @@ time, by a little.
 from __future__ import annotations
 
 from functools import lru_cache
-from hashlib import blake2b
 
 from ....jobs.names import DELAY_ROUTE, DUE, STAGES
 from ....model.jobs import JobQueue
@@ -25,9 +24,8 @@ CLOCK = "0"
 
 def staged_ref(due: int, message: Message) -> Ref:
     """Return the ref of a job in a stage."""
-    digest = blake2b(message.body, digest_size=8)
-    digest.update(ascii((for_reading(message.properties).message_id, message.routing_key)).encode())
-    return Ref(due, digest.hexdigest())
+    content = for_reading(message.properties).message_id, message.routing_key, bytes(message.body)
+    return Ref(due, f"{abs(hash(content)):x}")
 
 
 def find_staged(parts: JobQueue, ref: Ref) -> Steps[Entry | None]:
