@@ -1,14 +1,17 @@
-"""Removes waiting or finished jobs in a single step."""
+"""Deletes or retries waiting or finished jobs in a single step."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 
+from ....errors import PreconditionFailed
 from ....jobs.requests import JobState
 from ....model.jobs import JobQueue
 from ....model.queues import Entry, Queue, QuorumQueue
 from ....model.queues.restrictions import check_purge
 from ..move import Move
+from ..targets import to_work_queue
 
 
 def remove_entry(entry: Entry) -> bool:
@@ -19,6 +22,18 @@ def remove_entry(entry: Entry) -> bool:
     deletion = Move(queue.vhost, queue, None)
     deletion.send(entry)
     return deletion.moved.count > 0
+
+
+def retry_entry(parts: JobQueue, entry: Entry, description: str) -> bool:
+    """Move a failed job to its work queue. Return whether it was still among the failed ones.
+
+    Raises `PreconditionFailed`, with the job's description, if the work queue cannot accept it.
+    """
+    move = Move(parts.vhost, entry.queue, partial(to_work_queue, parts.vhost, parts.name))
+    move.send(entry)
+    if move.moved.left:
+        raise PreconditionFailed(f"cannot retry {description}: {', '.join(move.moved.left)}")
+    return move.moved.count > 0
 
 
 def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:

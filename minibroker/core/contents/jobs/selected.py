@@ -20,9 +20,7 @@ from ....model.queues.id_index import id_of
 from ....model.queues.restrictions import check_purge
 from ....model.vhost import VHost
 from ...refs import Gone, Ref, last_ref
-from ..move import Move
-from ..targets import to_work_queue
-from .removing import purge_jobs, remove_entry
+from .removing import purge_jobs, remove_entry, retry_entry
 from .scanning import BATCH_SIZE, Steps, queued_entries, staged_entries
 from .staged import CLOCK, find_staged, was_sent_before
 
@@ -69,11 +67,7 @@ def _change_waiting(parts: JobQueue, operation: Operation, entry: Entry) -> bool
             f"this message failed in queue '{origin.queue}', not in '{parts.name}': requeue it "
             f"from queue '{entry.queue.name}' instead"
         )
-    move = Move(parts.vhost, entry.queue, partial(to_work_queue, parts.vhost, parts.name))
-    move.send(entry)
-    if move.moved.left:
-        raise PreconditionFailed(f"cannot retry the job: {', '.join(move.moved.left)}")
-    return move.moved.count > 0
+    return retry_entry(parts, entry, "the job")
 
 
 def _cancel_running(work: BaseQueue, number: int) -> bool | None:
