@@ -3,7 +3,7 @@
 
 import { call, path } from "./api.js";
 import { count, h, viewUrl } from "./dom.js";
-import { actionButton, badge, badges, button, dialogForm, nameLink, nameText, pairs, readTable, table, warningList, writeTable } from "./components.js";
+import { actionButton, badge, badges, button, confirm, dialogForm, nameLink, nameText, pairs, readTable, table, warningList, writeTable } from "./components.js";
 import { userField, vhostField } from "./pickers.js";
 import { reviewPolicy, reviewSettings } from "./previews.js";
 
@@ -179,15 +179,8 @@ function edit(kind, item) {
 async function remove(kind, item) {
   const name = item.name ?? `of ${item.user} in ${item.vhost}`;
   const review = () => kind.reviewDeletion?.(item);
-  dialogForm({
-    title: `Delete ${kind.noun} ${name}${kind.deletedWith ?? ""}?`,
-    fields: [],
-    reviewed: await review(),
-    review,
-    action: "Delete",
-    danger: true,
-    act: () => call("DELETE", kind.apiPath(item)),
-  });
+  const act = () => call("DELETE", kind.apiPath(item));
+  confirm(`Delete ${kind.noun} ${name}${kind.deletedWith ?? ""}?`, "Delete", act, { review, reviewed: await review() });
 }
 
 function view(name) {

@@ -326,9 +326,9 @@ export function dialogForm({ title, text, details, wide, ...rest }) {
   (dialog.querySelector(".field :invalid") ?? dialog.querySelector(".field :is(input, select, textarea):not([readonly])"))?.focus();
 }
 
-// Asks for confirmation before a destructive action.
-export function confirm(text, action, act) {
-  dialogForm({ title: text, fields: [], action, act, danger: true });
+// Asks for confirmation before a destructive action. `options` are those of `dialogForm`.
+export function confirm(title, action, act, options) {
+  dialogForm({ title, fields: [], action, act, danger: true, ...options });
 }
 
 // -- Headers and arguments as text

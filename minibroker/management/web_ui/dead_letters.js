@@ -17,7 +17,7 @@ export const queueId = (name) => `queue ${name}`;
 export const edgeId = (kind, from, to) => `${kind}\n${from}\n${to}`;
 
 const hasHadConsumers = ({ consumers, message_stats: stats }) => Boolean(consumers || stats?.deliver || stats?.deliver_no_ack);
-const hasLostMessages = ({ name, messages, message_stats: stats }) => stats?.publish > messages && !JOB_DELAY_QUEUE.test(name);
+const mayHaveDeadLettered = ({ name, messages, message_stats: stats }) => stats?.publish > messages && !JOB_DELAY_QUEUE.test(name);
 
 function append(lists, key, value) {
   if (lists.has(key)) lists.get(key).push(value);
@@ -142,7 +142,7 @@ export class Routes {
         return new Set([...routes].flatMap((route) => [...route.keys()]));
       };
       this.deadLetterQueues = targetsOf((each) => !this.isDelayQueue(each));
-      this.expiryTargets = targetsOf(hasLostMessages);
+      this.expiryTargets = targetsOf(mayHaveDeadLettered);
     }
     // A work queue that has not had a consumer yet looks like a delay queue, but nothing consumes from its target either.
     const isTarget = this.deadLetterQueues.has(queue.name) || (this.expiryTargets.has(queue.name) && !hasHadConsumers(queue));

@@ -104,18 +104,11 @@ async function remove(page, { vhost, name }) {
     const loss = held > 0 && callout("warn", `This also deletes the delayed messages or jobs that it holds: ${count(held)} now.`);
     return h("div", { key: `${text} ${Boolean(loss)}` }, h("p", null, text), loss);
   }
-  dialogForm({
-    title: `Delete exchange ${name}?`,
-    fields: [],
-    reviewed: await review(),
-    review,
-    action: "Delete",
-    danger: true,
-    async act() {
-      await call("DELETE", apiPath);
-      page.go("#/exchanges");
-    },
-  });
+  async function act() {
+    await call("DELETE", apiPath);
+    page.go("#/exchanges");
+  }
+  confirm(`Delete exchange ${name}?`, "Delete", act, { review, reviewed: await review() });
 }
 
 function summary(found) {

@@ -1,7 +1,7 @@
 // The Messages view, which searches and follows the message history, and the view of one message.
 
 import { call, path } from "./api.js";
-import { button, dialogForm, emptyState } from "./components.js";
+import { button, confirm, emptyState } from "./components.js";
 import { count, h } from "./dom.js";
 import { historyDetail } from "./message_detail.js";
 import { HISTORY_FILTERS, MessageFilters } from "./message_filters.js";
@@ -68,7 +68,7 @@ function clearHistory(page) {
   };
   const title = `Clear the whole history${filters.values.vhost ? ` of vhost ${filters.values.vhost}` : ""}?`;
   const text = "This also clears channel and connection errors. Waiting messages stay in their queues, but the history no longer follows them.";
-  dialogForm({ title, text, fields: [], action: "Clear history", act, danger: true });
+  confirm(title, "Clear history", act, { text });
 }
 
 export const messages = {

@@ -1,7 +1,7 @@
 // A work queue's jobs by state, wherever they wait. A job's row opens to its details and actions.
 
 import { call, path } from "./api.js";
-import { actionButton, button, confirm, definitionList, dialogForm } from "./components.js";
+import { actionButton, button, confirm, definitionList } from "./components.js";
 import { RESULTS_SUFFIX, WORKER_SUFFIX } from "./dead_letters.js";
 import { count, duration, h } from "./dom.js";
 import { stringifyJson } from "./json.js";
@@ -95,15 +95,8 @@ export class Jobs {
   }
 
   actions(job) {
-    const ask = (verb) =>
-      dialogForm({
-        title: `Remove ${job.id ? `job ${job.id}` : "this job"}?`,
-        details: h("p", { class: "summary" }, summary(job)), // jobs can share an ID
-        fields: [],
-        action: "Remove the job",
-        danger: true,
-        act: () => this.change(verb, job),
-      });
+    const details = () => h("p", { class: "summary" }, summary(job)); // jobs can share an ID
+    const ask = (verb) => confirm(`Remove ${job.id ? `job ${job.id}` : "this job"}?`, "Remove the job", () => this.change(verb, job), { details: details() });
     const confirmed = (verb, title) => button(`${title} job …`, () => ask(verb), "small");
     const retry = this.page.may("write", this.vhost, "") && actionButton(this.page, "Retry job", () => this.change("retry", job), "small");
     if (job.state === "failed") return [retry, confirmed("discard", "Discard")];

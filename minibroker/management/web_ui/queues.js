@@ -11,7 +11,7 @@ import { Jobs } from "./jobs.js";
 import { List, VHOST_COLUMN } from "./lists.js";
 import { Messages } from "./messages.js";
 import {
-  actionButton, button, card, countCell, definitionList, dialogForm, emptyState, nameLink, nameText, pairs, rateCell, routingKey, table,
+  actionButton, button, card, confirm, countCell, definitionList, emptyState, nameLink, nameText, pairs, rateCell, routingKey, table,
 } from "./components.js";
 import { publishForm } from "./publishing.js";
 
@@ -123,16 +123,12 @@ function settings(queue) {
 async function remove(page, { vhost, name }) {
   const apiPath = path("queues", vhost, name);
   const { last_ref: ref, messages } = await call("GET", apiPath);
-  dialogForm({
-    title: `Delete queue ${name} and ${ref ? `its ${count(messages, "message")}` : "all of its messages"}?`,
-    fields: ref ? [{ name: "isUnlimited", title: "Delete it even if more messages have arrived", kind: "checkbox" }] : [],
-    action: "Delete",
-    danger: true,
-    async act({ isUnlimited }) {
-      await call("DELETE", ref ? `${apiPath}?${new URLSearchParams(isUnlimited ? { ref } : { up_to: ref })}` : apiPath);
-      page.go("#/queues");
-    },
-  });
+  const fields = ref ? [{ name: "isUnlimited", title: "Delete it even if more messages have arrived", kind: "checkbox" }] : [];
+  async function act({ isUnlimited }) {
+    await call("DELETE", ref ? `${apiPath}?${new URLSearchParams(isUnlimited ? { ref } : { up_to: ref })}` : apiPath);
+    page.go("#/queues");
+  }
+  confirm(`Delete queue ${name} and ${ref ? `its ${count(messages, "message")}` : "all of its messages"}?`, "Delete", act, { fields });
 }
 
 const queuePath = ([vhost, name]) => `${path("queues", vhost, name)}?${SAMPLES}`;
