@@ -59,6 +59,11 @@ def possible_origins(message: Message, vhost: VHost | None = None) -> list[Origi
     return visited[:1] if _would_repeat(deaths[0], vhost) else visited
 
 
+def has_died_in(message: Message, queue: str) -> bool:
+    """Return whether a queue has ever dead-lettered a message."""
+    return any(each.queue == queue for each in _work_history(message))
+
+
 def _origin(death: Death) -> Origin:
     return Origin(death.queue, death.exchange, death.routing_keys)
 

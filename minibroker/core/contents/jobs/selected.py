@@ -7,13 +7,11 @@ from functools import partial
 from itertools import islice
 from operator import is_
 
-from ....errors import PreconditionFailed
 from ....jobs.names import SCHEDULE_ID
 from ....jobs.requests import JobState, Operation
 from ....model.exchanges import DelayedExchange
 from ....model.job_runs import cancel_runs
 from ....model.jobs import Holder, JobQueue
-from ....model.origin import origin_of
 from ....model.queues import BaseQueue, Entry, QuorumQueue
 from ....model.queues.browsing import find
 from ....model.queues.id_index import id_of
@@ -61,12 +59,6 @@ def _change_waiting(parts: JobQueue, operation: Operation, entry: Entry) -> bool
         return False  # the workers would send the run again
     if operation != "retry":
         return remove_entry(entry)
-    origin = origin_of(entry.queue.original_message(entry), parts.vhost)
-    if origin is not None and origin.queue != parts.name and origin.queue in parts.vhost.queues:
-        raise PreconditionFailed(
-            f"this message failed in queue '{origin.queue}', not in '{parts.name}': requeue it "
-            f"from queue '{entry.queue.name}' instead"
-        )
     return retry_entry(parts, entry, "the job")
 
 
