@@ -11,6 +11,7 @@ from functools import singledispatch
 from heapq import heapify
 
 from minibroker.core.broker import CoreBroker
+from minibroker.jobs.names import part_named
 from minibroker.model.alarm import ENTRY_BYTES, MemoryAlarm, ProcessAlarm
 from minibroker.model.at_least_once import Forwarder
 from minibroker.model.broker_model import BrokerModel
@@ -138,6 +139,10 @@ def _check_virtual_host(vhost: VHost) -> None:
     assert {
         name: (queue,) for name, queue in vhost.queues.items()
     } == vhost.default_exchange.route_cache
+    parts = {(part_named(name).work_queue, name) for name in (*vhost.queues, *vhost.exchanges)}
+    indexed = {(work, name) for work, names in vhost.job_parts.items() for name in names}
+    assert indexed == {each for each in parts if each[0]}
+    assert all(vhost.job_parts.values())
     held = Counter(entry.queue for entry in vhost.unacked_entries())
     held.subtract(entry.queue for entry, _ in vhost.dead_letters.postponed)
     for queue in vhost.queues.values():

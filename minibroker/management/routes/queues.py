@@ -37,7 +37,6 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
     """Return the fields of a queue in a list. They cache values, so use them for one request."""
     # Several consecutive fields need the sizes of the same queue.
     sizes = lru_cache(maxsize=1)(partial(queue_sizes, cache(unacked_by_queue)))
-    delayed = cache(count_delayed_jobs)
 
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
         return lambda queue: OMITTED if queue.kind == "classic" else value
@@ -79,7 +78,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
             _tag_of(queue, attrgetter("active")) if queue.settings.single_active_consumer else None
         ),
         **node.with_rates(queue_identity, TOTALS),
-        "delayed_jobs": lambda queue: delayed(queue.vhost)[queue.name] or OMITTED,
+        "delayed_jobs": lambda queue: count_delayed_jobs(queue) or OMITTED,
         "messages_dropped": lambda queue: queue.dropped or OMITTED,
         "messages_dlx": lambda queue: queue.held_count if queue.kind == "quorum" else OMITTED,
         "message_bytes_dlx": lambda queue: (
