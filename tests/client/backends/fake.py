@@ -39,7 +39,7 @@ __all__ = [
     "connected",
 ]
 
-FEATURES = Features(priority=True, strict_order=True, wake_up=True)
+FEATURES = Features(priority=True, strict_order=True, wake_up=True, reports_deleted_queues=True)
 RENEWER_METHODS = "ensure_running", "flush_soon", "stop"
 
 
@@ -61,6 +61,7 @@ class FakeBackend:
     topology_entries: dict[str, str] = field(default_factory=dict)
     changes: int = 0
     queues: defaultdict[str, list[Stored]] = field(default_factory=lambda: defaultdict(list))
+    deleted: set[str] = field(default_factory=set)
 
     def bodies(self, queue: str) -> list[bytes]:
         """Return the bodies of the ready messages."""
@@ -137,10 +138,12 @@ class FakeDriver:
 
     def declare(self, queue: QueueInfo) -> None:
         self._called("declare", queue.name)
+        self.backend.deleted.discard(queue.name)
 
     def delete(self, queue: str) -> None:
         self._called("delete", queue)
         self.backend.queues.pop(queue, None)
+        self.backend.deleted.add(queue)
 
     def size(self, queue: str) -> int:
         self._called("size", queue)
@@ -157,6 +160,8 @@ class FakeDriver:
     def put(self, batch: Sequence[Outgoing]) -> Put:
         self._called("put", *((each.queue, each.message.body) for each in batch))
         result = Put(self.backend.changes if self.returns_version else None)
+        if self.features.reports_deleted_queues:
+            result.deleted_queues = list({each.queue for each in batch} & self.backend.deleted)
         for index, each in enumerate(batch):
             if each.message.body in self.rejected_bodies:
                 reason = f"{each.message.body!r} is refused"

@@ -44,7 +44,7 @@ async def test_a_sender_checks_its_queue_unless_put_reports_a_deletion(driver, r
         driver.calls.clear()
         send, declare = partial(pool.send, "q", "job"), partial(pool.declare, "q")
         await dialect.publish_or_declare("q", send, declare)
-        assert driver.pop_calls("size") == ([] if reports else [("size", "q")])
+        assert [name for name, *_ in driver.calls] == (["put"] if reports else ["version", "put"])
 
 
 @pytest.mark.parametrize(

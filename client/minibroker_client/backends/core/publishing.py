@@ -58,7 +58,7 @@ class PublishingChannel(MemoryChannel):
         inner._update_fast_path()
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
-        self._misses_deletions = self._polls_topology and not features.reports_deleted_queues
+        self._misses_deletions = not features.reports_deleted_queues
         self._timed_calls = timed_calls
         self._last_timed = LastTimedPublish()
 
@@ -126,10 +126,8 @@ class PublishingChannel(MemoryChannel):
         """Refresh the topology if it is stale or has no route, and return any foreign queues."""
         if self.backend.lifetime.is_check_due():
             self.call_model("basic.publish", self.backend.lifetime.remove_abandoned_queues)
-        if self._polls_topology:
-            self.call_model(
-                "basic.publish", self.backend.topology.refresh, self._must_check_queues(mandatory)
-            )
+        if (must_check := self._must_check_queues(mandatory)) or self._polls_topology:
+            self.call_model("basic.publish", self.backend.topology.refresh, must_check)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
             return None
@@ -146,7 +144,8 @@ class PublishingChannel(MemoryChannel):
 
     def _must_check_queues(self, mandatory: bool) -> bool:
         """Return whether a batch begins with a message that a deleted queue would drop silently."""
-        return mandatory and self._misses_deletions and not self.backend.writes.puts
+        puts = self.backend.writes.puts
+        return self._misses_deletions and mandatory and not (puts or self.inner.closed)
 
     def _may_be_forbidden(self, queue: str) -> bool:
         """Return whether the backend may have hidden a queue because access to it is denied."""

@@ -191,7 +191,7 @@ class TopologyHash:
                 ("GET", self._counter),
                 ("INFO", "replication"),
             )
-            changes = [Change(entry, int(number), keys) for entry, (number, keys) in stream or ()]
+            changes = _parse_changes(stream)
             number = int(counter or 0)
             if _counter_was_reset(known, number) or (
                 stream is not None and _change_was_lost(known, changes)
@@ -205,9 +205,16 @@ class TopologyHash:
                 self._reload_all(known, latest, continues or latest.server == known.server)
             return self.checkpoint.counter
 
+    def changed_after(self, counter: object) -> set[str]:
+        """Return the keys that are known to have changed since the counter had a given reply."""
+        if not isinstance(counter, bytes):
+            return set()
+        changes = _parse_changes(*self._read(("XRANGE", self._changes, "-", "+")))
+        return set(_keys_of([each for each in changes if each.number > int(counter)]))
+
     def _reload_changed(self, known: Checkpoint, latest: Checkpoint, changes: list[Change]) -> bool:
         """Reload the entries that `changes` name. Returns `False` if HMGET is not permitted."""
-        keys = [key for change in changes for key in msgpack.unpackb(change.packed_keys)]
+        keys = _keys_of(changes)
         values, size, counter = self._read(
             ("HMGET", self._hash, *(keys or [""])), ("HLEN", self._hash), ("GET", self._counter)
         )
@@ -301,6 +308,14 @@ class TopologyHash:
             self._call(
                 self._client.eval, _DELETE_UNLESS, 1 + len(keys), self._hash, *keys, entry_key
             )
+
+
+def _parse_changes(stream: Any) -> list[Change]:
+    return [Change(entry, int(number), keys) for entry, (number, keys) in stream or ()]
+
+
+def _keys_of(changes: list[Change]) -> list[str]:
+    return [key for change in changes for key in msgpack.unpackb(change.packed_keys)]
 
 
 def _replication_id(info: Any) -> object:

@@ -6,6 +6,7 @@ import pytest
 
 from minibroker_client import Connection, aio
 from minibroker_client.exceptions import MessageReturned
+from minibroker_client.settings.sqs_arguments import DELAY_HEADER
 
 from ....support.waiting import TIMEOUT
 from ..conformance import backend_of
@@ -67,6 +68,23 @@ def test_a_message_that_reaches_a_new_queue_is_not_returned(connection, other):
     other.queue_bind("new", "amq.fanout")
     publish(connection, exchange="amq.fanout")
     assert other.queue_purge("new") == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"headers": {DELAY_HEADER: 60}}])
+def test_a_mandatory_message_is_returned_if_the_topology_changes_again(
+    connection, other, options, monkeypatch
+):
+    topology = backend_of(connection).driver.topology
+    catch_up = topology.catch_up
+
+    def declare_first():
+        other.queue_declare("unrelated", auto_delete=False)
+        return catch_up()
+
+    other.queue_delete("q")
+    monkeypatch.setattr(topology, "catch_up", declare_first)
+    with pytest.raises(MessageReturned):
+        publish(connection, **options)
 
 
 def test_a_message_that_was_stored_before_the_deletion_is_not_returned(
