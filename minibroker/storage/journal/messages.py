@@ -11,7 +11,7 @@ A store reference consists of a store ID, a sequence number and a time.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -66,15 +66,6 @@ PREFIX_CACHE_SIZE = 1024
 """Maximum number of decoded record prefixes that are cached."""
 _pack_fixed, _pack_ref, _pack_header = FIXED_HEADER.pack, STORE_REF.pack, record.HEADER.pack
 _HEADER_SIZE = record.HEADER_SIZE
-
-
-class StoredMessage(NamedTuple):
-    """A decoded message, with its sequence number and time in one store."""
-
-    message: Message
-    seq: int
-    time: int
-    """The time field of the store reference."""
 
 
 def _encoded_properties(properties: Properties) -> bytes:
@@ -223,7 +214,7 @@ def _pack_marks(message: ExtendedMessage) -> bytes:
 
 
 _decoded_prefixes: dict[bytes, tuple[str, str, Properties]] = {}
-"""A cache of decoded record prefixes. Each queue of a fan-out loads the same records."""
+"""A cache of decoded record prefixes, which repeat if a publisher's properties do."""
 
 
 def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Properties]:
@@ -253,19 +244,19 @@ def _decode_header(header: bytes) -> Properties:
     return properties
 
 
-def find_store_ref(payload: bytes, at: int, ref_count: int, store_id: int) -> tuple[int, int]:
-    """Return the sequence number and time for a store, from the references at offset `at`.
+def find_store_ref(refs: bytes, store_id: int) -> tuple[int, int]:
+    """Return the sequence number and time for a store, from the references of a record.
 
     Raises:
         ValueError: The record has no reference to the store.
     """
-    wanted, end = STORE_ID.pack(store_id), at + ref_count * STORE_REF.size
-    found = payload.find(wanted, at, end)
+    wanted = STORE_ID.pack(store_id)
+    found = refs.find(wanted)
     while found >= 0:
-        if not (found - at) % STORE_REF.size:
-            _, seq, time = STORE_REF.unpack_from(payload, found)
+        if not found % STORE_REF.size:
+            _, seq, time = STORE_REF.unpack_from(refs, found)
             return seq, time
-        found = payload.find(wanted, found + 1, end)
+        found = refs.find(wanted, found + 1)
     raise ValueError(f"the record has no entry for store ID {store_id}")
 
 
@@ -298,17 +289,8 @@ def store_refs(payload: bytes) -> list[tuple[int, int, int, int]]:
     return [(offset, number, seq, time) for offset, (number, seq, time) in unpacked]
 
 
-def decode(
-    payload: bytes,
-    position: int,
-    store_id: int,
-    find: Callable[[bytes, int, int, int], tuple[int, int]] = find_store_ref,
-) -> StoredMessage:
-    """Decode a message record, along with its sequence number and time in the given store.
-
-    Raises:
-        ValueError: The record has no reference to the store.
-    """
+def decode(payload: bytes, position: int) -> tuple[Message, bytes]:
+    """Return the message in a record, and the record's store references, still encoded."""
     flags, _, exchange_length, key_length, ref_count, header = FIXED_HEADER.unpack_from(payload)
     at = FIXED_HEADER.size + exchange_length + key_length + header
     prefix = _decode_prefix(payload[:at], (exchange_length, key_length, header))
@@ -318,8 +300,8 @@ def decode(
         at += MARKS_LENGTH.size
         marks = payload[at : at + length]
         at += length
-    seq, time = find(payload, at, ref_count, store_id)
-    body = payload[at + STORE_REF.size * ref_count :]
+    end = at + STORE_REF.size * ref_count
+    body = payload[end:]
     if flags & COMPRESSED:
         if STORE_ID.unpack_from(body)[0] > MAX_LZ4_RATIO * len(body):  # checked before allocating
             raise ValueError("the body's uncompressed size is impossible")
@@ -329,7 +311,7 @@ def decode(
         message = spilled_copy(message)
     message.position = position
     message.stored_size = (record.HEADER_SIZE + len(payload)) // ref_count
-    return StoredMessage(message, seq, time)
+    return message, payload[at:end]
 
 
 def _marked(prefix: tuple[str, str, Properties], body: bytes, marks: bytes) -> ExtendedMessage:

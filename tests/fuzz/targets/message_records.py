@@ -3,7 +3,7 @@
 from minibroker import Properties
 from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.message_size import message_size
-from minibroker.storage.journal.messages import DECODE_ERRORS, Encoder, decode
+from minibroker.storage.journal.messages import DECODE_ERRORS, Encoder, decode, find_store_ref
 from minibroker.storage.journal.stores import DelayedEntry, DelayedExchangeStore
 from minibroker.storage.segments.record import HEADER_SIZE
 
@@ -25,7 +25,8 @@ def records():
 
 
 def load_record(data):
-    message = decode(data, 1, STORE_ID).message
+    message, refs = decode(data, 1)
+    find_store_ref(refs, STORE_ID)
     assert message_size(message) >= len(message.body)
 
 

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.storage.journal import messages
-from minibroker.storage.journal.messages import Encoder, SharedMessage, decode
+from minibroker.storage.journal.messages import Encoder, SharedMessage
+from minibroker.storage.journal.reader import StoredMessage
 from minibroker.storage.segments import record
 from minibroker.wire.amqp import encode_properties_cached
 from minibroker.wire.amqp1.sections import AMQP1Properties
@@ -52,6 +53,11 @@ STORE_REFS = st.lists(
     max_size=4,
     unique_by=lambda ref: ref[0],
 )
+
+
+def decode(payload: bytes, position: int, store_id: int) -> StoredMessage:
+    message, refs = messages.decode(payload, position)
+    return StoredMessage(message, *messages.find_store_ref(refs, store_id))
 
 
 def records(*items: Item, position: int = 100, threshold: int | None = None) -> list[bytes]:

@@ -164,8 +164,7 @@ def test_message_delivered_before_the_commit_is_written_as_published(
     channel.reject(taken(channel, "q"))
     taken(channel, "q")
     (kind, payload), *rest = batch(world)
-    store = world.broker.vhosts["/"].queues["q"].store
-    message = decode(payload, 1, store.store_id).message  # type: ignore[union-attr]  # any queue type
+    message, _ = decode(payload, 1)
     assert (kind, message.headers) == (kinds.MESSAGE, {})
     assert [kind for kind, _ in rest] == [kinds.RETURNED, kinds.DELIVERED]
     assert_usage_counts(world.broker)
@@ -328,13 +327,15 @@ def test_memory_alarm_counts_entries_restored_at_startup(world: RestartableBroke
     assert world.broker.memory_used == 0
 
 
+@pytest.mark.parametrize(
+    "passes_on", [{"x-max-length": 0}, {"x-queue-type": "quorum", "x-message-ttl": 0}]
+)
 def test_message_passing_through_queues_is_written_only_for_the_last(
-    world: RestartableBroker, channel: Channel
+    world: RestartableBroker, channel: Channel, passes_on: dict[str, object]
 ) -> None:
     for each in range(5):
         letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": str(each + 1)}
-        arguments = {"x-max-length": 0, **letters}
-        channel.declare_queue(str(each), durable=True, arguments=arguments)
+        channel.declare_queue(str(each), durable=True, arguments=passes_on | letters)
     channel.declare_queue("5", durable=True)
     batch(world)
     channel.confirm_select()

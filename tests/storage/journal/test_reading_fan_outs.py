@@ -9,7 +9,7 @@ from minibroker.storage.journal import reader
 from minibroker.storage.segments.log import Log
 
 PERSISTENT = Properties(delivery_mode=2)
-NAMES = [f"q{number}" for number in range(2 * reader.MIN_REFS_TO_CACHE)]
+NAMES = [f"q{number}" for number in range(64)]
 
 
 def fill(path, bound):
@@ -42,6 +42,21 @@ def test_a_record_is_neither_read_nor_searched_again_for_each_queue(tmp_path, mo
         monkeypatch.setattr(reader, "find_store_ref", None)
         assert [taken(broker, name) for name in NAMES] == [["a0", "a1", "a2"]] * len(NAMES)
     assert len(positions) == len({*positions})
+
+
+def test_the_queues_of_a_small_fan_out_share_the_loaded_message(tmp_path):
+    fill(tmp_path, {"a": NAMES[:2]})
+    with Broker(data=tmp_path, clock=ManualClock()) as broker:
+        channel = broker.connect().channel()
+        first, second = (channel.get(name).entry for name in NAMES[:2])
+        assert first.message is second.message
+
+
+def test_a_message_of_one_queue_is_not_cached(tmp_path):
+    fill(tmp_path, {"a": NAMES[:1]})
+    with Broker(data=tmp_path, clock=ManualClock()) as broker:
+        assert taken(broker, NAMES[0]) == ["a0", "a1", "a2"]
+        assert broker._model.journal.reader._size == 0
 
 
 @pytest.mark.integration
