@@ -80,7 +80,7 @@ class DirectoryOperations(BrokerBase):
         model, now = self._model, self._model.now()
         if unfinished := durability.run_overdue_timers(now, limit):
             model.overdue = overdue.OverdueMessages(
-                model, unfinished, now, lambda: self.closed, self._commit_if_backlogged
+                model, unfinished.values(), now, lambda: self.closed, self._commit_if_backlogged
             )
 
     def _open_storage(

@@ -37,17 +37,22 @@ def detailed[T](request: ApiRequest, found: T, fields: Fields[T] | None = None) 
     return _rows(request, [found], fields)[0]
 
 
-def counted_vhosts(request: ApiRequest, prefix: str = "") -> list[VHost]:
-    """Return the request's virtual hosts, once their queues have received all overdue messages.
+def counted_vhosts(request: ApiRequest, prefix: str) -> list[VHost]:
+    """Return the request's virtual hosts, once their counts include all overdue messages.
 
     The names of the fields with message counts start with `prefix`. A request whose `columns`
     parameter omits them, such as a health check, does not wait.
     """
-    found, columns = request.vhosts(), _columns(request.query.get("columns", ""))
-    if not columns or any(name.startswith(prefix) for name in columns):
-        for each in found:
-            each.release_overdue()
+    found = request.vhosts()
+    for each in found if selects(request, prefix) else ():
+        each.release_overdue(demand="count")
     return found
+
+
+def selects(request: ApiRequest, *prefixes: str) -> bool:
+    """Return whether the `columns` parameter selects any field that starts with a prefix."""
+    columns = _columns(request.query.get("columns", ""))
+    return not columns or any(name.startswith(prefixes) for name in columns)
 
 
 def listed[T](

@@ -37,7 +37,7 @@ def message_totals(vhosts: Iterable[VHost]) -> dict[str, int]:
 
 def queue_totals(queues: Collection[BaseQueue]) -> dict[str, int]:
     """Return the total, ready and unacked message counts of the queues."""
-    ready = sum([queue.message_count for queue in queues])
+    ready = sum([queue.ready_count for queue in queues])
     out = sum(map(unacked, queues))
     return {
         "messages": ready

@@ -10,7 +10,6 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, ClassVar, cast
 
 from ..common.delivery_index import DeliveryIndex
@@ -26,6 +25,7 @@ from .locks import BrokerLock
 from .queues import BaseQueue, Consumer, Entry
 
 if TYPE_CHECKING:
+    from .overdue import Demand
     from .vhost import VHost
 
 type Event = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked
@@ -319,14 +319,14 @@ class Connection:
         timers finish the work.
         """
 
-    def _await_overdue(self, name: str, enough: float = inf) -> None:
+    def _await_overdue(self, name: str, demand: Demand = "all") -> None:
         """Let a queue receive its overdue messages before a request counts or removes them.
 
         Call it before the request has any effect, and without acquiring the broker lock.
         """
         overdue = self.vhost.broker.overdue
-        if overdue is not None and overdue.is_pending(self.vhost, name, enough):
-            release = partial(overdue.release, self.vhost, name, enough)
+        if overdue is not None and overdue.is_pending(self.vhost, name, demand):
+            release = partial(overdue.release, self.vhost, name, demand)
             if self._server_connection is None:
                 release()
             elif self._server_connection.reports_counts:

@@ -336,11 +336,14 @@ class Contents:
         """
         return bool(self._run_job_request(JobRequest("cancel", queue, message_id), vhost))
 
-    def _run_job_request(self, request: JobRequest, vhost: str) -> JobResult:
-        """Carry out a request, and store its changes. The caller checks the permissions."""
+    def _run_job_request(self, request: JobRequest, vhost: str, waits: bool = True) -> JobResult:
+        """Carry out a request, and store its changes. The caller checks the permissions.
+
+        Without `waits`, a listing finds overdue jobs where they are now.
+        """
         host = self._vhost(vhost)
-        if request.operation in {"list", "count", "purge"}:
-            host.release_overdue(request.queue)
+        if waits and request.operation in {"list", "count", "purge"}:
+            host.release_overdue(request.queue, "count" if request.operation == "count" else "all")
         result, has_changed = self._run_steps(host, run_request(host, request))
         if has_changed:
             _await_storage(host)
@@ -356,6 +359,7 @@ class Contents:
         self, host: VHost, queue: str, state: JobState, bounds: Sequence[Ref], limit: int
     ) -> int:
         """Delete the jobs that a user has confirmed, and store that; see `purge_up_to`."""
+        host.release_overdue(queue)
         count = self._run_steps(host, purge_up_to(host, queue, state, bounds, limit))
         _await_storage(host)
         return count

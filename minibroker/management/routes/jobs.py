@@ -94,7 +94,7 @@ def _job_queues(request: ApiRequest) -> object:
     """List the work queues with their counts, and the schedules that the user may read."""
     rows: list[Row] = []
     for vhost in request.vhosts():
-        vhost.release_overdue()
+        vhost.release_overdue(demand="count")
         with vhost.lock:
             names = work_queue_names(vhost)
         rows += [_job_queue_row(request, vhost, name) for name in names]
@@ -102,12 +102,12 @@ def _job_queues(request: ApiRequest) -> object:
 
 
 def _job_queue_row(request: ApiRequest, vhost: VHost, name: str) -> Row:
-    perform = partial(request.broker.contents._run_job_request, vhost=vhost.name)
+    perform = partial(request.broker.contents._run_job_request, vhost=vhost.name, waits=False)
     counts = cast("dict[JobState, int]", perform(JobRequest("count", name)))
     jobs: list[PeekedMessage] = []
     with suppress(AccessRefused, NotAllowed):
         request.access(vhost).check("read", "queue", name)
-        if counts["delayed"]:
+        if counts["delayed"] or (counts["ready"] and vhost.broker.overdue):
             jobs += _next_run(perform, name)
         if counts["ready"]:  # a run that is due waits among few other jobs
             due = JobRequest("list", name, states=("ready",), count=DUE_RUN_DEPTH)

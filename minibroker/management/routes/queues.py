@@ -6,6 +6,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import cache, lru_cache, partial
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 from ...common.unix_time import EPOCH
 from ...core.refs import Ref, last_ref
@@ -17,7 +18,7 @@ from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import queue_sizes, unacked_by_queue
 from ..errors import ApiError
-from ..lists import counted_vhosts, detailed, paged
+from ..lists import detailed, paged, selects
 from ..node import Node
 from ..permissions import MANAGEMENT, Need, through_channel
 from ..rates import unacked
@@ -26,11 +27,18 @@ from ..samples import queue_identity
 from ..to_json import OMITTED, Fields, as_json, row_of
 from .connections import connection_details, consumer_fields
 
+if TYPE_CHECKING:
+    from ...model.overdue import Demand
+
 WITHOUT_STATS = (
     "name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments", "node", "state",
     "policy", "operator_policy", "effective_policy_definition", "internal", "internal_owner",
 )  # fmt: skip
 """The fields that are not statistics, which are returned even with `disable_stats`."""
+FROM_MESSAGES = (
+    "message_bytes", "messages_p", "messages_ram", "messages_ready_ram", "memory", "head_", "last_",
+)  # fmt: skip
+"""The prefixes of the fields that are complete only after the overdue jobs have arrived."""
 
 
 def queue_fields(node: Node) -> Fields[BaseQueue]:
@@ -42,7 +50,8 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         return lambda queue: OMITTED if queue.kind == "classic" else value
 
     def messages_ram(queue: BaseQueue) -> int:
-        return _messages(queue) - sizes(queue).all.paged_out_count
+        absent = queue.ready_count - queue.message_count + sizes(queue).all.paged_out_count
+        return _messages(queue) - absent
 
     def bytes_ram(queue: BaseQueue) -> int:
         return sizes(queue).all.total - sizes(queue).all.paged_out
@@ -123,15 +132,15 @@ def _messages(queue: BaseQueue) -> int:
         return queue.message_count
     # Fast path for sorting 10,000 queues by this field: most have never had a message, which the
     # sequence number shows without a function call.
-    if not queue.seq:
+    if not queue.seq and queue.vhost.broker.overdue is None:
         return 0
     delivered = queue.delivered_manual_ack - queue.acked - queue.settled_without_ack
-    return queue.message_count + delivered + queue.held_count
+    return queue.ready_count + delivered + queue.held_count
 
 
 TOTALS: dict[str, Callable[[BaseQueue], int]] = {
     "messages": _messages,
-    "messages_ready": attrgetter("message_count"),
+    "messages_ready": attrgetter("ready_count"),
     "messages_unacknowledged": unacked,
 }
 
@@ -177,9 +186,15 @@ def _sampled_fields(request: ApiRequest) -> Fields[BaseQueue]:
     return node.samples.with_samples(request.query, queue_identity, queue_fields(node))
 
 
+def _demand(request: ApiRequest) -> Demand:
+    reads_messages = selects(request, *FROM_MESSAGES) and not request.query_flag("disable_stats")
+    return "all" if reads_messages else "count"
+
+
 def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
-    for vhost in counted_vhosts(request):
+    for vhost in request.vhosts():
+        vhost.release_overdue(demand=_demand(request))
         with vhost.lock:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = _sampled_fields(request)
@@ -190,7 +205,7 @@ def _queues(request: ApiRequest) -> object:
 
 
 def _queue(request: ApiRequest) -> object:
-    request.vhost().release_overdue(request.names["queue"])
+    request.vhost().release_overdue(request.names["queue"], _demand(request))
     consumers = consumer_fields(request.node)
     more: Fields[BaseQueue] = {
         "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else OMITTED,

@@ -114,7 +114,7 @@ def declare_queue(  # noqa: PLR0913 -- the fields of queue.declare
         AccessRefused: The name is reserved, or the user lacks permission.
     """
     if not self.connection._probes_queues:  # a worker or a sender of jobs needs no count
-        self.connection._await_overdue(name)
+        self.connection._await_overdue(name, "count")
     with self.lock:
         self._ensure_open()
         name = normalize_name("queue name", name)
@@ -144,7 +144,7 @@ def declare_queue(  # noqa: PLR0913 -- the fields of queue.declare
         consumers = len(queue.consumers)
         if type(queue) is QuorumQueue:
             consumers = queue.holders.count(queue)
-        return DeclareOk(queue.name, queue.message_count, consumers)
+        return DeclareOk(queue.name, queue.ready_count, consumers)
 
 
 def _resolve_queue_name(self: Channel, name: str) -> str:

@@ -172,12 +172,12 @@ def _fields(request: Request, resource: str, defaults: dict[str, Any]) -> dict[s
 def _get_queue(request: Request) -> tuple[int, Any]:
     vhost = request.channel.vhost
     name = request.name
-    request.channel.connection._await_overdue(name)
+    request.channel.connection._await_overdue(name, "count")
     queue = vhost.replies[name] if name in vhost.replies else find_queue(vhost, name)
     declared, kind = queue.declaration, queue.kind
     arguments = {"x-queue-type": kind, **declared.arguments}
     return 200, {
-        "message_count": UnsignedLong(queue.message_count),
+        "message_count": UnsignedLong(queue.ready_count),
         "consumer_count": UnsignedInt(len(queue.consumers)),
         "name": queue.name,
         "vhost": vhost.name,

@@ -8,7 +8,8 @@ from itertools import pairwise
 
 import pytest
 
-from minibroker import Broker
+from minibroker import Broker, ManualClock
+from minibroker.cli.remote.lists import QUEUE_FIELDS
 from minibroker.errors import PreconditionFailed
 from minibroker.management.node import Node
 from minibroker.wire.amqp import spec
@@ -280,3 +281,90 @@ def test_other_operations_do_not_wait_for_the_backlog(backlog, operation):
     broker, _ = backlog
     UNAFFECTED[operation](broker)
     assert broker._model.overdue.is_pending(broker.vhosts["/"], "dead")
+
+
+OVERDUE_JOBS, LATER_JOBS = 700, 300
+
+
+@pytest.fixture(params=["delayed", "retrying"])
+def jobs(request, tmp_path, monkeypatch):
+    """Yield a stalled broker with paged jobs, most of them overdue, and the state of the rest."""
+    monkeypatch.setattr("minibroker.core.directory.OVERDUE_AT_OPENING", 4)
+    monkeypatch.setattr("minibroker.core.base.WORK_BATCH_SIZE", 2)
+    clock = ManualClock()
+    with Broker(data=tmp_path, clock=clock, fsync="never") as broker, JobClient(broker) as client:
+        channel = in_process(broker)
+        channel.declare_queue("dead", durable=True)
+        retry = dead_letter_to("dead", queue_type="quorum", message_ttl=2_000)
+        channel.declare_queue("dead.retry.2s", durable=True, arguments=retry)
+        for count in OVERDUE_JOBS, LATER_JOBS:
+            if request.param == "delayed":
+                client.send_many("dead", range(count), delay=2)
+            else:
+                client.send_many("dead.retry.2s", range(count))
+            clock.advance(0.001)
+    late = StallingClock(clock.now() + 1_998)
+    with Broker(data=tmp_path, clock=late) as broker:
+        yield broker, request.param
+        late.idle.set()
+
+
+def counts_of(broker):
+    with JobClient(broker) as client:
+        return {state: count for state, count in client.job_counts("dead").items() if count}
+
+
+COUNTS = {
+    **{name: WHOLE_QUEUE[name] for name in ("declare", "passive declare", "qsize", "count jobs")},
+    "AMQP declare": WHOLE_QUEUE["AMQP declare"],
+    "HTTP queue": over_http("/queues/{vhost}/{queue}", "messages", query=b"columns=messages"),
+    "HTTP queues": over_http(
+        "/queues", 0, "messages_ready", query=f"columns={QUEUE_FIELDS}".encode()
+    ),
+    "HTTP totals": over_http(
+        "/queues", 0, "messages", query=b"disable_stats=true&enable_queue_totals=true"
+    ),
+    "HTTP job queues": over_http("/job-queues", 0, "counts", "ready"),
+}
+
+
+@pytest.mark.parametrize("operation", COUNTS)
+def test_overdue_jobs_are_counted_without_moving_them(jobs, operation):
+    broker, _ = jobs
+    assert COUNTS[operation](broker) == OVERDUE_JOBS
+    assert broker.vhosts["/"].queues["dead"].message_count == 4
+
+
+def test_counts_stay_the_same_while_overdue_jobs_move(jobs):
+    broker, state = jobs
+    total = over_http("/overview", "queue_totals", "messages")
+    for _ in range(OVERDUE_JOBS // 100 + 1):
+        assert counts_of(broker) == {"ready": OVERDUE_JOBS, state: LATER_JOBS}
+        assert total(broker) == OVERDUE_JOBS + LATER_JOBS * (state == "retrying")
+        with broker._lock:
+            for _ in range(50):
+                broker.timers.run_next(broker._model.now())
+    assert broker._model.overdue is None
+
+
+def test_byte_counts_include_the_overdue_jobs(jobs):
+    size = sum(len(str(each)) for each in range(OVERDUE_JOBS))
+    assert over_http("/queues", 0, "message_bytes")(jobs[0]) == size
+
+
+@pytest.mark.parametrize(("limit", "ready"), [({"max-length": 10}, 10), ({"message-ttl": 0}, 0)])
+def test_count_waits_if_the_work_queue_can_drop_overdue_jobs(jobs, limit, ready):
+    broker, state = jobs
+    broker.set_policy("limit", "^dead$", limit)
+    broker.vhosts["/"].queues["dead"].purge()
+    counts = counts_of(broker)
+    assert (counts.get("ready", 0), counts[state]) == (ready, LATER_JOBS)
+
+
+def test_overdue_jobs_are_counted_if_their_queue_is_declared_anew(jobs):
+    broker, state = jobs
+    with broker._lock:
+        broker.vhosts["/"].remove_queue(broker.vhosts["/"].queues["dead"])
+    with JobClient(broker) as client:
+        client.send("dead", "new")
+    assert counts_of(broker) == {"ready": OVERDUE_JOBS - 4 + 1, state: LATER_JOBS}
