@@ -106,7 +106,7 @@ def _payload_fields(item: Record, body_bytes: int) -> Fields:
 
 def _message_fields(item: Record, body_bytes: int) -> Fields:
     refs = store_refs(item.payload)
-    message = decode(item.payload, item.position, refs[0][1]).message
+    message = decode(item.payload, item.position)[0]
     properties = message.properties
     return {
         "exchange": message.exchange,

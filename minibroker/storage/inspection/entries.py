@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ...errors import LogCorrupt
 from ...model.queues.paged import Page
 from ..journal import kinds
-from ..journal.messages import DECODE_ERRORS, decode, store_refs
+from ..journal.messages import DECODE_ERRORS, decode, find_store_ref, store_refs
 from ..journal.state import Level, State, StoreState
 from ..segments.filesystem import FileSystem
 from ..segments.log import Log
@@ -89,7 +89,8 @@ def _verify_entry(
     try:
         reason = None if kind == kinds.MESSAGE else "the record is not a message"
         if reason is None:
-            message, seq, time = decode(payload, entry.position, number)
+            message, refs = decode(payload, entry.position)
+            seq, time = find_store_ref(refs, number)
             entry = entry._replace(share=message.stored_size, size=len(message.body), time=time)
             if seq != entry.seq and not entry.is_requeued and not (renumbers and seq < entry.seq):
                 reason = f"the message has sequence number {seq}, expected {entry.seq}"
