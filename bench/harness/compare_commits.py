@@ -17,9 +17,11 @@ from .race import Contender, Race, Result
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["HERE", "compare", "extract", "search_path"]
+__all__ = ["COMMIT", "HERE", "RELEASE", "compare", "extract", "search_path"]
 
 HERE = Path(__file__).resolve().parents[2]
+RELEASE, COMMIT = "0.6.0", "416301f6"
+"""The release that benchmarks compare this checkout with, and its commit."""
 CHILD = Path(__file__).with_name("compare_commits_child.py")
 ROUNDS = 9
 MESSAGES = 3000

@@ -1,24 +1,29 @@
 """Compares `minibroker serve --data` with RabbitMQ on the traffic that applications send.
 
 Both brokers have their default settings. The same rounds measure the effects of uvloop and of the
-message history, or for large bodies, the effect of the `speed` extra's checksum.
+message history, or for large bodies, the effect of the `speed` extra's checksum. A third
+benchmark compares this checkout with the last release.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
+from pathlib import Path
 from statistics import geometric_mean
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ...conftest import repeat
+from ...conftest import DISK, repeat
+from ...harness.compare_commits import COMMIT, HERE, RELEASE, extract
 from ...harness.race import Contender, Race, Result, Spread
 from ...harness.traffic import Traffic
 from ...harness.traffic_workloads import HARD_CASES, LARGE_BODIES, WORKLOADS, Workload
+from ...peers.servers.source_tree import ServerOfTree
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
@@ -29,9 +34,35 @@ ROUNDS = 11
 
 
 @pytest.fixture(scope="module")
-def medians() -> dict[str, list[float]]:
-    """Return the median ratio of each finished workload, by peer."""
+def medians() -> dict[tuple[str, str], list[float]]:
+    """Return the median ratio of each finished workload, by benchmark and peer."""
     return {}
+
+
+@pytest.fixture(scope="module")
+def versions(brokers: Brokers) -> Iterator[dict[str, Any]]:
+    """Yield a server of this checkout, one of the last release, and RabbitMQ."""
+    DISK.mkdir(exist_ok=True)
+    with ExitStack() as stack:
+        disk = Path(stack.enter_context(TemporaryDirectory(prefix="versions-", dir=DISK)))
+        extract(COMMIT, disk)
+        servers = {}
+        for label, tree in ("this checkout", HERE), (RELEASE, disk):
+            servers[label] = stack.enter_context(closing(ServerOfTree(disk / label, tree)))
+            servers[label].start()
+        yield servers | {"RabbitMQ": brokers.rabbitmq()}
+
+
+def _means(
+    group: str, results: list[Result], medians: dict[tuple[str, str], list[float]]
+) -> Iterator[Result]:
+    """Record one workload's results, and yield the geometric means after the last workload."""
+    for result in results:
+        ratios = medians.setdefault((group, result.peer), [])
+        ratios.append(result.value.median)
+        if len(ratios) == len(WORKLOADS):
+            mean = Spread.of([geometric_mean(ratios)])
+            yield Result("geometric mean of the above", mean, result.peer)
 
 
 def _race(
@@ -57,7 +88,7 @@ def bench_traffic(
     brokers: Brokers,
     sized: Sized,
     report: Callable[[list[Result]], None],
-    medians: dict[str, list[float]],
+    medians: dict[tuple[str, str], list[float]],
     name: str,
 ) -> None:
     workload = (WORKLOADS | HARD_CASES)[name]
@@ -69,19 +100,22 @@ def bench_traffic(
     }
     results = _race(benchmark, workload, servers, sized).finish()
     report(results)
-    for result in results if name in WORKLOADS else ():
-        ratios = medians.setdefault(result.peer, [])
-        ratios.append(result.value.median)
-        if len(ratios) == len(WORKLOADS):
-            report(
-                [
-                    Result(
-                        "geometric mean of the above",
-                        Spread.of([geometric_mean(ratios)]),
-                        result.peer,
-                    )
-                ]
-            )
+    if name in WORKLOADS:
+        report(list(_means("traffic", results, medians)))
+
+
+@pytest.mark.parametrize("name", WORKLOADS)
+def bench_against_release(
+    benchmark: BenchmarkFixture,
+    versions: dict[str, Any],
+    sized: Sized,
+    report: Callable[[list[Result]], None],
+    medians: dict[tuple[str, str], list[float]],
+    name: str,
+) -> None:
+    """Compare with the last release, whose ratio is also the gain in the speedup over RabbitMQ."""
+    results = _race(benchmark, WORKLOADS[name], versions, sized).finish()
+    report([*results, *_means("release", results, medians)])
 
 
 @pytest.mark.parametrize("queue_type", LARGE_BODIES)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...conftest import repeat
-from ...harness.compare_commits import HERE, extract, search_path
+from ...harness.compare_commits import COMMIT, HERE, RELEASE, extract, search_path
 from ...harness.race import Contender, Race, Result, Spread
 
 if TYPE_CHECKING:
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
-RELEASE, COMMIT = "0.6.0", "416301f6"
 SAME_FAULTS = "-ominibroker_explore_options=outages=True"
 """Makes that release explore the outages too."""
 ASYNCIO, DJANGO = ["-ppytest_asyncio.plugin"], ["-ppytest_django.plugin"]
