@@ -114,7 +114,7 @@ class HistoryObserver(Observer):
             if len(queues) == 1:
                 route = queues[0].observer.route  # type: ignore[union-attr]  # from `for_queue`
             else:
-                if queues is not last_queues:
+                if queues != last_queues or not queues:  # `HELD` equals `()`
                     last_queues, last_route = queues, route_of(queues)
                 route = last_route
             properties = message.properties

@@ -8,7 +8,6 @@ they shared the published one.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from ...model.message import Message
 from ..segments.log import Log
@@ -19,14 +18,8 @@ MAX_CACHE_BYTES = 8 << 20
 MESSAGE_BYTES = 600
 """The approximate memory that a cached message uses besides its content."""
 
-
-class StoredMessage(NamedTuple):
-    """A decoded message, with its sequence number and time in one store."""
-
-    message: Message
-    seq: int
-    time: int
-    """The time field of the store reference."""
+type StoredMessage = tuple[Message, int, int]
+"""A message, with the sequence number and time of its reference to one store."""
 
 
 class MessageReader:
@@ -78,5 +71,5 @@ class MessageReader:
         if offset < len(refs):
             number, seq, time = STORE_REF.unpack_from(refs, offset)
             if number == store_id:
-                return StoredMessage(message, seq, time)
-        return StoredMessage(message, *find_store_ref(refs, store_id))
+                return message, seq, time
+        return message, *find_store_ref(refs, store_id)

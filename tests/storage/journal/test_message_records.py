@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,7 +12,6 @@ from hypothesis import strategies as st
 from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.storage.journal import messages
 from minibroker.storage.journal.messages import Encoder, SharedMessage
-from minibroker.storage.journal.reader import StoredMessage
 from minibroker.storage.segments import record
 from minibroker.wire.amqp import encode_properties_cached
 from minibroker.wire.amqp1.sections import AMQP1Properties
@@ -55,9 +55,10 @@ STORE_REFS = st.lists(
 )
 
 
-def decode(payload: bytes, position: int, store_id: int) -> StoredMessage:
+def decode(payload: bytes, position: int, store_id: int) -> SimpleNamespace:
     message, refs = messages.decode(payload, position)
-    return StoredMessage(message, *messages.find_store_ref(refs, store_id))
+    seq, time = messages.find_store_ref(refs, store_id)
+    return SimpleNamespace(message=message, seq=seq, time=time)
 
 
 def records(*items: Item, position: int = 100, threshold: int | None = None) -> list[bytes]:
