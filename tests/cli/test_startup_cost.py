@@ -30,14 +30,17 @@ UNNEEDED = {
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """Yield the tools of a broker with a queue and a consumer, and the URL of its HTTP API."""
+    """Yield the tools of a broker with a consumer and a message, and the URL of its HTTP API."""
     with ExitStack() as stack:
         tools = Tools(tmp_path_factory.mktemp("ctl"), stack)
         served = tools.serve("--management=0", RABBITMQ_NODENAME="")
         client = stack.enter_context(RawClient.login(served.port))
         client.call(spec.QueueDeclare(queue="q", durable=True, auto_delete=True))
         client.call(spec.BasicConsume(queue="q", consumer_tag="t"))
-        yield tools, f"http://127.0.0.1:{tools.ports()['http']}"
+        client.call(spec.QueueDeclare(queue="waiting", durable=True))
+        url = f"http://127.0.0.1:{tools.ports()['http']}"
+        assert main(["publish", "waiting", "body", "--url", url]) == 0
+        yield tools, url
 
 
 @pytest.fixture
@@ -58,8 +61,9 @@ def requests(monkeypatch):
     [
         ("container.rabbitmq_tools.main", "'rabbitmqctl', ['list_queues'], sys.argv[1]", 80),
         ("cli", "['queues', '--url', sys.argv[2]]", 45),
+        ("cli", "['get', 'waiting', '--url', sys.argv[2]]", 45),
     ],
-    ids=["rabbitmqctl", "queues"],
+    ids=["rabbitmqctl", "queues", "get"],
 )
 def test_the_broker_is_not_imported(node, module, arguments, most):
     program = (
