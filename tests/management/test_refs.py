@@ -16,9 +16,10 @@ FAILURE = Properties(message_id="same", headers={"x-original-queue": "q"})
 
 @pytest.fixture
 def broker(request, clock, tmp_path):
-    """Yield a broker in memory, or on disk, where a timer holds the delayed jobs."""
+    """Yield a broker in memory that delays jobs in stages, or one on disk with a timer."""
     data = tmp_path if getattr(request, "param", "") == "disk" else None
     with Broker(data=data, clock=clock, history=10) as broker:
+        broker._model.stands_in_for_rabbitmq = data is None
         yield broker
 
 

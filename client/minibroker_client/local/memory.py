@@ -22,7 +22,6 @@ from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
 )
-from minibroker.jobs.names import delay_prefix, result_queue
 
 from ..transport.base import (
     MINIBROKER_CAPABILITIES,
@@ -135,17 +134,17 @@ def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
 
 def keep_until_consumed(name: str, vhost: str, queue: str) -> None:
     """Keep the broker of `memory://name` open while a queue has jobs or results."""
-    names = queue, result_queue(queue)
 
     def has_messages(broker: Broker) -> bool:
+        from minibroker.model.jobs import JobQueue  # noqa: PLC0415 -- only senders of jobs need it
+
         if (host := broker.vhosts.get(vhost)) is None:
             return False
         with host.broker.lock:  # a message may be moving between two queues
-            return any(
-                each.message_count or each.held_count
-                for each in host.queues.values()
-                if each.name in names or each.name.startswith(delay_prefix(queue))
-            )
+            parts = JobQueue.find(host, queue)
+            queues = filter(None, (parts.work, parts.results))
+            has_jobs = any(each.message_count or each.held_count for each in queues)
+            return has_jobs or parts.counts()["delayed"] > 0
 
     brokers.keep_while(name, (vhost, queue), has_messages)
 

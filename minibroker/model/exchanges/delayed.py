@@ -245,7 +245,7 @@ def with_delay_negated(message: Message, properties: Properties | None = None) -
 
 
 class JobTimer(DelayedExchange):
-    """The delayed message exchange in which a data directory holds a work queue's delayed jobs.
+    """The delayed message exchange in which a broker holds a work queue's delayed jobs.
 
     It accepts a job's longest delay, unlike RabbitMQ's plugin.
     """

@@ -47,6 +47,16 @@ def test_each_message_arrives_exactly_when_it_is_due(broker, rpc):
     assert broker.lint() == broker.errors() == []
 
 
+def test_broker_in_memory_delays_without_stages():
+    with Broker(clock=ManualClock()) as broker, JobClient(broker) as rpc:
+        rpc.send("jobs", 1, delay=3.777)
+        assert set(broker.vhosts["/"].queues) == {"jobs", "jobs.delay.timer", "jobs.delay.due"}
+        broker.clock.advance(3.776)
+        assert bodies(broker) == []
+        broker.clock.advance(MILLISECOND)
+        assert bodies(broker) == [1]
+
+
 def test_delay_that_is_over_needs_no_delay_queue(broker, rpc):
     rpc.send("jobs", 1, delay=timedelta(seconds=-1))
     assert set(broker.vhosts["/"].queues) == {"jobs"}
