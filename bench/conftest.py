@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 import pytest
 
 from .harness.race import Race, Result, table
+from .harness.ranking import Standing, ranking
 from .peers.libraries.in_memory_clients import Client, Library
 from .peers.servers.amqp_brokers import Brokers
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from pytest_benchmark.fixture import BenchmarkFixture
 
 FINDINGS = pytest.StashKey[list[Result]]()
+RANKING = pytest.StashKey[list[Standing]]()
 DISK = Path(__file__).parent.parent / ".benchmarks"
 """The directory for files that benchmarks write. Git ignores it."""
 SMOKE = 50
@@ -64,10 +66,15 @@ class OpenClient(Protocol):
     ) -> Client: ...
 
 
+def is_smoke_run(config: pytest.Config) -> bool:
+    """Return whether the benchmarks run without being measured."""
+    return bool(config.option.benchmark_disable and not config.option.benchmark_enable)
+
+
 @pytest.fixture(scope="session")
 def smoke(pytestconfig: pytest.Config) -> bool:
     """Return whether the benchmarks run without being measured."""
-    return bool(pytestconfig.option.benchmark_disable and not pytestconfig.option.benchmark_enable)
+    return is_smoke_run(pytestconfig)
 
 
 @pytest.fixture
@@ -143,10 +150,15 @@ def open_client() -> Iterator[OpenClient]:
         yield opened
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, config: pytest.Config
 ) -> None:
-    """Print the table of results after pytest-benchmark's table."""
+    """Print the tables of results after pytest-benchmark's table."""
+    if standings := config.stash.get(RANKING, []):
+        terminalreporter.section("everyday calls: the peer's time divided by ours, worst first")
+        for line in ranking(standings):
+            terminalreporter.write_line(line)
     findings = config.stash.get(FINDINGS, [])
     if not findings:
         return

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-__all__ = ["Contender", "Race", "Result", "Spread", "table"]
+__all__ = ["Contender", "Race", "Result", "Spread", "aligned", "table"]
 
 
 def _nothing() -> None:
@@ -158,7 +158,11 @@ HEADINGS = ("case", "ours us", "peer us", "against", "value", "quartiles", "kind
 
 def table(findings: Iterable[Result]) -> list[str]:
     """Format the results as the lines of a table."""
-    rows = [HEADINGS, *(_row(finding) for finding in findings)]
+    return aligned([HEADINGS, *(_row(finding) for finding in findings)])
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Format the headings and the rows after them as the lines of a table."""
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows]
     return [lines[0], "  ".join("-" * width for width in widths), *lines[1:]]

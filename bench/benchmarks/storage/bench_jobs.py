@@ -6,8 +6,6 @@ returns. The CPU time is that of all threads, and of the broker process of a sha
 
 from __future__ import annotations
 
-import socket
-import struct
 import time
 from contextlib import ExitStack, closing
 from functools import partial
@@ -15,12 +13,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker import shared
-
 from ...conftest import repeat
 from ...harness.race import Contender, Race, Result
 from ...peers.libraries.child_process import ChildProcess
-from ...peers.servers.amqp_brokers import cpu_clock
+from ...peers.servers.amqp_brokers import cpu_clock, start_broker_process
 from . import jobs_child
 
 if TYPE_CHECKING:
@@ -52,15 +48,6 @@ class Application(Contender):
         start = sum(map(time.clock_gettime, self._clocks))
         super().turn(clock)
         self.cpu_seconds.append((sum(map(time.clock_gettime, self._clocks)) - start) / self.units)
-
-
-def start_broker_process(directory: Path, stack: ExitStack) -> int:
-    """Start the broker process of a shared directory, and return its ID. `stack` stops it."""
-    stack.callback(lambda: shared.take_over(directory).release())
-    connection = stack.enter_context(shared.connect(directory))
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-    pid: int = struct.unpack("3i", credentials)[0]
-    return pid
 
 
 @pytest.mark.parametrize("is_shared", [False, True], ids=["unshared", "shared"])

@@ -6,6 +6,8 @@ Each runs in its own process. Comparisons with RabbitMQ are skipped if it is not
 from __future__ import annotations
 
 import os
+import socket
+import struct
 from contextlib import ExitStack
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,9 +15,18 @@ from typing import Any
 
 import pytest
 
+from minibroker import shared
+
 from . import launchers
 
-__all__ = ["Brokers", "cpu_clock", "cpu_time", "require_rabbitmq", "resident_bytes"]
+__all__ = [
+    "Brokers",
+    "cpu_clock",
+    "cpu_time",
+    "require_rabbitmq",
+    "resident_bytes",
+    "start_broker_process",
+]
 
 REQUIRED = os.environ.get("MINIBROKER_REQUIRE_SERVERS") == "1"
 
@@ -37,6 +48,15 @@ def cpu_time(pid: int) -> dict[str, float]:
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     tick = os.sysconf("SC_CLK_TCK")
     return {"Python": int(fields[11]) / tick, "kernel": int(fields[12]) / tick}
+
+
+def start_broker_process(directory: Path, stack: ExitStack) -> int:
+    """Start the broker process of a shared directory, and return its ID. `stack` stops it."""
+    stack.callback(lambda: shared.take_over(directory).release())
+    connection = stack.enter_context(shared.connect(directory))
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+    pid: int = struct.unpack("3i", credentials)[0]
+    return pid
 
 
 class _WithoutZlibNg(launchers.MiniBrokerServer):  # type: ignore[misc,name-defined]  # imported dynamically

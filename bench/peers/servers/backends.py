@@ -32,7 +32,14 @@ if TYPE_CHECKING:
 
     Opens = Callable[[], BackendClient]
 
-__all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend", "start_server"]
+__all__ = [
+    "BACKENDS",
+    "Backend",
+    "ClientFactories",
+    "kombu_settings",
+    "start_backend",
+    "start_server",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +94,7 @@ def start_backend(
         return ClientFactories(
             ours, windowed, partial(NatsClient, url), partial(NatsClient, url, WINDOW)
         )
-    their_url, options = _kombu(server, url, monkeypatch, closing)
+    their_url, options = kombu_settings(server, url, monkeypatch, closing)
     return ClientFactories(ours, windowed, partial(KombuClient, their_url, options))
 
 
@@ -102,7 +109,7 @@ def start_server(backend: Backend, directory: Path, closing: ExitStack) -> Any:
     return server
 
 
-def _kombu(
+def kombu_settings(
     server: Any, url: str, monkeypatch: pytest.MonkeyPatch, closing: ExitStack
 ) -> tuple[str, dict[str, Any]]:
     """Return Kombu's URL and transport options. Polling only matters once a queue is empty."""
