@@ -315,6 +315,8 @@ class QueueIterator:
     async def _wait(self) -> None:
         if self._puller is not None:
             self._puller.request()
+            if self._messages or self._ended or self._error:
+                return
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         try:

@@ -77,14 +77,20 @@ class AsyncPuller:
 
     @uninterruptible_if_embedded
     def request(self) -> None:
-        """Make sure that a consumer can deliver a message, because a task is about to wait."""
+        """Make sure that a consumer can deliver a message, because a task needs one."""
         if self._is_limited_by_application or (self._is_exclusive and self.consumers.tags):
             return
         if self._read_at > -inf:
             self._is_fast = self._may_requeue and self._loop.time() - self._read_at < FAST_LOOP
             self._read_at = -inf  # the time spent waiting does not count
-        if self.starting is None and not self.consumers.can_deliver(self._channel._lifecycle):
+        if self.starting is not None:
+            return
+        channel = self._channel
+        if not self.consumers.can_deliver(channel._lifecycle):
             self.starting = self._loop.create_task(self._add_consumer())
+        elif self._is_fast and len(self.consumers.tags) == 1 and channel._shell.is_synchronous:
+            # The ack has fetched the next message, and no cancel has to run before its reader.
+            channel._client._dispatch()
 
     async def start_consumer(self) -> None:
         """Start a consumer. It has the channel's prefetch limit, if one has been set meanwhile."""

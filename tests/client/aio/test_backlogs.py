@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from minibroker_client import aio
-from minibroker_client.aio import Connection, Queue
+from minibroker_client.aio import Connection, Queue, pulling
 from minibroker_client.aio import backlog as module
 from minibroker_client.aio.async_queue import QueueIterator
 from minibroker_client.aio.shells.sockets import ReadingSwitch
@@ -298,6 +298,29 @@ def test_a_backlog_does_not_starve_the_event_loop(broker_url: Any, by: str) -> N
             return most
 
     assert asyncio.run(main()) <= 1000
+
+
+def test_a_fast_loop_without_a_prefetch_limit_yields_rarely_but_regularly(monkeypatch) -> None:
+    monkeypatch.setattr(pulling, "FAST_LOOP", 60)
+
+    async def main() -> int:
+        async with aio.connect("memory://") as connection:
+            queue = await filled_queue(connection, 1000)
+            await queue.channel.qos(0)
+
+            async def read_all() -> None:
+                async with queue.iterator() as messages:
+                    for _ in range(1000):
+                        (await anext(messages)).ack()
+
+            reading, iterations = asyncio.create_task(read_all()), 0
+            while not reading.done():
+                iterations += 1
+                await asyncio.sleep(0)
+            await reading
+            return iterations
+
+    assert 10 <= asyncio.run(main()) < 100
 
 
 async def read(queue: Queue, got: list[Any], count: int) -> None:
