@@ -342,3 +342,18 @@ def test_message_passing_through_queues_is_written_only_for_the_last(
     channel.publish("", "0", b"m", PERSISTENT)
     assert not channel.connection.delivery_queue  # it is confirmed when it is on the disk
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE]
+
+
+def test_pending_size_includes_the_death_headers(
+    world: RestartableBroker, channel: Channel
+) -> None:
+    hops = 40
+    for each in range(hops + 1):
+        letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": str(each + 1)}
+        channel.declare_queue(str(each), durable=True, arguments=letters)
+    channel.publish("", "0", b"", PERSISTENT)
+    for each in range(hops):
+        batch(world)
+        channel.reject(channel.get(str(each)).entry.tag, requeue=False)
+    estimate = world.broker._model.journal.size
+    assert estimate > 100 * hops
