@@ -1,7 +1,7 @@
 """Answers `jobs.request`, in AMQP 0-9-1 and the native protocol.
 
-A request can read many messages and wait for the disk, so it runs in a thread and not in the
-server's event loop. Source: docs/reference/native-protocol.md.
+A request can read many messages and wait for the disk, so only a quick count or lookup runs in the
+server's event loop, and any other in a thread. Source: docs/reference/native-protocol.md.
 """
 
 from __future__ import annotations
@@ -51,6 +51,10 @@ class JobRequests:
         if len(self._pending) >= MAX_PENDING:
             raise ResourceError(f"more than {MAX_PENDING} job requests are waiting for a reply")
         if not self._pending:
+            attempt = self._connection.broker.contents._try_job_request
+            if not self._connection.full and (outcome := self._outcome(attempt, channel, request)):
+                respond(outcome)
+                return
             self._start()
         self._pending.append((channel, request, respond))
 
@@ -72,13 +76,14 @@ class JobRequests:
 
     def _run(self) -> None:
         lock, has_more = self._connection.lock, True
+        run = self._connection.broker.contents._run_job_request
         while has_more:
             with lock:
                 if self._connection.full:
                     self.is_paused = True
                     return
                 channel, request, respond = self._pending[0]
-            outcome = [] if channel.closed else self._outcome(channel.vhost.name, request)
+            outcome = [] if channel.closed else self._outcome(run, channel, request)
             with lock:
                 self._pending.popleft()
                 has_more = bool(self._pending)
@@ -86,10 +91,15 @@ class JobRequests:
                     respond(outcome)
                     self._connection.wake()
 
-    def _outcome(self, vhost: str, request: JobRequest) -> list[spec.MethodRecord] | AMQPError:
+    def _outcome(
+        self,
+        run: Callable[[JobRequest, str], JobResult | None],
+        channel: Channel,
+        request: JobRequest,
+    ) -> list[spec.MethodRecord] | AMQPError:
         try:
-            result = self._connection.broker.contents._run_job_request(request, vhost)
-            return self._replies(result)
+            result = run(request, channel.vhost.name)
+            return [] if result is None else self._replies(result)
         except AMQPError as error:
             return error
         except (KeyError, TypeError, ValueError) as error:

@@ -224,13 +224,14 @@ class MemoryConnection(ModelConnection):
         except MiniBrokerError as error:
             raise self.handle_error(error, "basic.publish") from error
 
-    def run_job_request(self, request: JobRequest) -> JobResult:
-        """List or change jobs. This blocks; any thread may call it. Raises the broker's errors."""
+    def run_job_request(self, request: JobRequest, may_block: bool) -> JobResult | None:
+        """List or change jobs, in any thread, or return `None` if that must not block but would."""
         from minibroker.model.jobs import check_access  # noqa: PLC0415 -- slow to import
 
         check_access(self.inner, request)
-        broker = cast("Broker", self.inner._broker_ref)
-        return broker.contents._run_job_request(request, self.inner.vhost.name)
+        contents = cast("Broker", self.inner._broker_ref).contents
+        run = contents._run_job_request if may_block else contents._try_job_request
+        return run(request, self.inner.vhost.name)
 
     def mark_bridge_source(self) -> None:
         """Let `drop_oldest` drop the deliveries that this connection has not acked."""

@@ -7,11 +7,13 @@ destinations. `jobs` lists and changes a worker's jobs.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing, suppress
 from copy import copy
 from functools import partial
 from typing import cast
 
-from ...common.time_slices import run_in_slices
+from ...common.real_time import monotonic
+from ...common.time_slices import SLICE_SECONDS, run_in_slices
 from ...errors import ConnectionForced, NotImplementedByBroker
 from ...jobs.requests import JobRequest, JobState, Operation
 from ...model.access import UNRESTRICTED, Access, AnswerPending
@@ -348,6 +350,27 @@ class Contents:
         if has_changed:
             _await_storage(host)
         return result
+
+    def _try_job_request(self, request: JobRequest, vhost: str) -> JobResult | None:
+        """Answer a count or a lookup within one time slice, so that an event loop needs no thread.
+
+        Returns `None` for any other request, or if it would take longer. Nothing has changed then.
+        """
+        is_lookup = request.operation == "list" and request.message_id
+        if self._model.overdue or not (is_lookup or request.operation in {"count", "time"}):
+            return None
+        lock, end = self._model.lock, monotonic() + SLICE_SECONDS
+        try:  # not `with`: see `yield_and_acquire`
+            if lock.acquire(False):
+                with closing(run_request(self._vhost(vhost), request)) as steps:
+                    while monotonic() < end:
+                        next(steps)
+        except StopIteration as done:
+            return cast("JobResult", done.value[0])
+        finally:
+            with suppress(RuntimeError):  # another thread has it
+                lock.release()
+        return None
 
     def _change_job(self, host: VHost, queue: str, operation: Operation, ref: Ref) -> bool:
         """Cancel, retry or discard the job with a ref, and store that; see `change_job`."""
