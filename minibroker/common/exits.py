@@ -13,6 +13,10 @@ from collections.abc import Callable
 
 CLIENTS, CONNECTIONS, EVENT_LOOPS, STORAGE = range(4)
 """The stages of the clean-up, in order."""
+TOO_LATE = (
+    "cannot reach the broker, because Python is stopping all background threads for the exit. "
+    "Make this call earlier, for example from an `atexit` function"
+)
 _handlers: dict[Callable[[], None], int] = {}
 is_registered = True
 """Whether the clean-up is still to come. A `multiprocessing` child discards `atexit` functions."""

@@ -22,10 +22,6 @@ CLOSE_TIMEOUT = 5.0
 """Seconds that `close` waits for the cancelled tasks."""
 EXIT_TIMEOUT = 2.0
 """Seconds that the exit of the interpreter waits for a loop to end."""
-TOO_LATE = (
-    "cannot reach the broker, because Python is stopping all background threads for the exit. "
-    "Make this call earlier, for example from an `atexit` function"
-)
 FROM_OWN_THREAD = (
     "cannot call a client from its own background thread. In a logging handler, filter out the "
     "records of the loggers `minibroker`, `minibroker_client` and `asyncio`"
@@ -72,7 +68,7 @@ class LoopThread:
     def __init__(self, name: str, clean_up: CleanUp | None = None) -> None:
         """Start the thread. When it is stopped, it awaits `clean_up` and then cancels its tasks."""
         if exits.has_exited:
-            raise RuntimeError(TOO_LATE)
+            raise RuntimeError(exits.TOO_LATE)
         self._runner = runner = _Runner(name, clean_up)
         # The thread has no reference to this object, so that it can be garbage-collected.
         finalize(self, runner.stop).atexit = False

@@ -14,7 +14,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from queue import Empty, SimpleQueue
 
-from .green import new_queue
+from .green import join_thread, new_queue
 
 POLL_INTERVAL = 0.5
 """Seconds between checks of a latch. An interrupted waiter may not pass its wake-up on."""
@@ -70,8 +70,12 @@ def start(thread: threading.Thread) -> None:
         raise errors.pop()
 
 
-def call[T](name: str, function: Callable[[], T]) -> T:
-    """Call a function in a new thread, where no signal handler interrupts it, and wait for it."""
+def call[T](name: str, function: Callable[[], T], timeout: float | None = None) -> T:
+    """Call a function in a new thread, where no signal handler interrupts it, and wait for it.
+
+    Raises:
+        TimeoutError: The function is still running after `timeout` seconds.
+    """
     results: list[T] = []
     errors: list[Exception] = []
 
@@ -86,9 +90,11 @@ def call[T](name: str, function: Callable[[], T]) -> T:
         start(thread)
     except PythonFinalizationError:
         return function()
-    thread.join()
+    join_thread(thread, timeout)
     if errors:
         raise errors.pop()
+    if not results:
+        raise TimeoutError
     return results[0]
 
 

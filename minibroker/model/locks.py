@@ -16,7 +16,7 @@ type BrokerLock = RLock | NullLock
 class NullLock:
     """A no-op lock for a model that only one thread uses."""
 
-    def acquire(self, blocking: bool = True) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Succeed immediately."""
         return True
 
@@ -42,7 +42,7 @@ class InheritedLock(NullLock):
     def __init__(self, text: str) -> None:
         self.text = text
 
-    def acquire(self, blocking: bool = True) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Raise `BrokerElsewhere`."""
         raise BrokerElsewhere(self.text)
 

@@ -70,6 +70,7 @@ def test_sending_a_job_loads_neither_the_worker_nor_unused_transports(kind, tmp_
         "minibroker_client.network.protocol.channel" if kind == "file"
         else "minibroker.model.queues",
     }  # fmt: skip
+    unused |= {"asyncio", "minibroker_client.aio", "ssl"} if kind == "file" else set()
     with Broker() as broker:
         url = broker.listen().url if kind == "amqp" else tmp_path.as_uri()
         assert modules_after(program, url) & (NEVER_NEEDED | unused) == set()

@@ -25,7 +25,13 @@ pytestmark = pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited",
     "ignore::ResourceWarning",
 )
-THREADS = "minibroker-rpc", "minibroker-send", "minibroker-worker"
+THREADS = (
+    "minibroker-rpc",
+    "minibroker-connect",
+    "minibroker-close",
+    "minibroker-setup",
+    "minibroker-worker",
+)
 
 
 @pytest.fixture(params=["memory", "file", "server"])
@@ -77,7 +83,7 @@ CALLS = {
 
 
 def send_three(client):
-    for number in range(3):  # later sends to a data directory bypass the event loop
+    for number in range(3):
         client.send("a", number, message_id=str(number))
 
 
@@ -140,16 +146,16 @@ def test_send_to_a_shared_directory_happens_once_or_not_at_all(short_tmp_path, l
     shared.take_over(short_tmp_path).release()
 
 
-def test_later_sends_still_bypass_the_event_loop(tmp_path, limit):
+def test_interrupts_use_up_no_channel(tmp_path, limit):
     with JobClient(tmp_path.as_uri()) as client:
         send_three(client)
-        _, direct = client._started()[1]._blocking_sender._direct
+        turns = client._client()[1]._sends._turns
 
         def trial(run):
             run(partial(client.send, "a", "new"))
-            return list(direct._turns)
+            return turns.qsize()
 
-        sweep(trial, limit, within="minibroker_client.workers.sending.direct")
+        sweep(trial, limit, within="minibroker_client.workers.sending.caller_requests")
 
 
 def test_interrupted_call_runs_at_most_once(kind, tmp_path, limit):

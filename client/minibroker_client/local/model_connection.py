@@ -246,5 +246,7 @@ class MemoryConnection(ModelConnection):
     def blocked(self) -> str | None:
         """The reason why the broker is blocking publishers, or `None` if it is not."""
         model = self.inner.vhost.broker
+        if not model.flow_control.blocked:  # a stalled write may hold the lock
+            return None
         with model.lock:
             return model.flow_control.detail if model.flow_control.blocked else None

@@ -19,7 +19,7 @@ from minibroker.wire.properties import Properties
 
 from .. import exceptions
 from ..transport.base import MINIBROKER_CAPABILITIES, Address, Listener
-from ..transport.deadlines import ReplyDeadline, current_deadline
+from ..transport.deadlines import ReplyDeadline, current_deadline, time_until
 from .protocol.native_client import NativeChannel, NativeConnection
 from .protocol.shell import PendingAnswer
 from .socket_connection import SocketConnection
@@ -141,6 +141,27 @@ class _BlockingConnection(SocketConnection):
         return not confirmed or super().push(confirmed)
 
 
+class JobConnection(SocketConnection):
+    """A job client's connection. It calls `has_ended` before a batch, and awaits the confirms."""
+
+    def push(self, confirmed: bool = False) -> bool:
+        """Leave a publish in the output buffer, to be sent with the rest of its batch."""
+        return True
+
+    def read_available(self) -> None:
+        """Read nothing between the publishes of a batch."""
+
+    def has_ended(self) -> bool:
+        """Read any available data, and return whether either side has closed the connection."""
+        super().read_available()
+        return self.closed
+
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
+        """Wait for a reply until the caller's deadline, without the usual grace period."""
+        left = time_until(current_deadline.get()) if timeout is None else timeout
+        return super().perform(pending, left)
+
+
 def without_heartbeats(address: Address) -> Address:
     """Disable heartbeats by default.
 
@@ -156,11 +177,11 @@ class DirectoryTransport:
     default_port: int | None = None
     capabilities = MINIBROKER_CAPABILITIES
 
-    def connect(self, address: Address) -> SocketConnection:
+    def connect(
+        self, address: Address, kind: type[SocketConnection] = _BlockingConnection
+    ) -> SocketConnection:
         """Connect to the directory's broker, which is started if necessary."""
-        connect = partial(
-            _BlockingConnection, without_heartbeats(address), _BlockingProtocol, 0, False
-        )
+        connect = partial(kind, without_heartbeats(address), _BlockingProtocol, 0, False)
         for _ in range(CONNECT_ATTEMPTS - 1):
             try:
                 return connect()

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from minibroker.common.advice import warn_user
 
+from ..transport import get_transport
+from ..transport.base import EmbeddedBroker
 from .options import CheckedOptions
+from .parameters import Parameters, destinations
 from .records import DELAYS, LIMITS, Settings
+from .resolving import resolve_options, settings_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +34,33 @@ class EntryPoint:
     exclusions: tuple[Exclusion, ...]
     overrides: Mapping[str, Any]
     """The options of the entry point's connections, whatever the application has specified."""
+
+    def resolve(
+        self,
+        hostname: str | Sequence[str] | EmbeddedBroker,
+        *,
+        recover: bool = False,
+        transport_options: Mapping[str, Any] | None = None,
+        virtual_host: str | None = None,
+        **parameters: Any,
+    ) -> tuple[list[Parameters], dict[str, Any]]:
+        """Validate the arguments of `aio.connect`, and return its URLs and transport options."""
+        urls, broker = destinations(hostname)
+        if not urls and broker is None:
+            raise ValueError(f"no URL to connect to: {hostname!r}")
+        base = Parameters(
+            None, virtual_host=virtual_host or "/", transport="amqp" if urls else "memory",
+            broker=broker, **parameters,
+        ).with_options(transport_options or {})  # fmt: skip
+        places = [base.with_url(url) for url in urls] or [base]
+        options = resolve_options(transport_options, places)
+        if recover:
+            options["recover"] = True
+        for each in places:
+            get_transport(each.transport)  # an unknown scheme fails now
+        self.check(options, settings_for(options, places))
+        options |= self.overrides
+        return places, options
 
     def check(self, options: Mapping[str, Any], settings: Settings) -> None:
         """Warn about each option that has no effect here."""

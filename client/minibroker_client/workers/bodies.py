@@ -7,15 +7,15 @@ from typing import Any
 
 from minibroker.common.content_types import parse_content_type
 
-from ..aio.async_message import IncomingMessage
 from ..exceptions import DecodeError
+from ..message import ReceivedMessage
 from ..serialization import loads, registry
 from .models import Model
 
 JSON = "application/json"
 
 
-def decode(message: IncomingMessage, model: Model | None = None) -> Any:
+def decode(message: ReceivedMessage, model: Model | None = None) -> Any:
     """Decode a body. Unlike `payload`, this also handles `+json`, binary and missing types."""
     if model is None:
         return _deserialize(message)
@@ -24,7 +24,7 @@ def decode(message: IncomingMessage, model: Model | None = None) -> Any:
     return model.validate(_decode_untyped_as(message, model.body_type))
 
 
-def _deserialize(message: IncomingMessage) -> Any:
+def _deserialize(message: ReceivedMessage) -> Any:
     content_type, encoding = message.content_type, message.content_encoding
     if content_type in registry.type_to_name or message.errors:
         return message.payload
@@ -39,7 +39,7 @@ def _deserialize(message: IncomingMessage) -> Any:
     return loads(message.body, content_type, encoding, message.accept)
 
 
-def _decode_untyped(message: IncomingMessage) -> Any:
+def _decode_untyped(message: ReceivedMessage) -> Any:
     value = message.body
     with suppress(DecodeError):
         value = message.payload
@@ -48,7 +48,7 @@ def _decode_untyped(message: IncomingMessage) -> Any:
     return value
 
 
-def _decode_untyped_as(message: IncomingMessage, body_type: Any) -> Any:
+def _decode_untyped_as(message: ReceivedMessage, body_type: Any) -> Any:
     """Decode a body without a content type. The expected type replaces the guess."""
     if body_type is bytes:
         return message.body

@@ -1,11 +1,9 @@
-"""The logger, time limits, error and task helper that the worker's modules share."""
+"""The logger, time limits and error that the worker's modules share."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import sys
-from collections.abc import Awaitable, Callable
 
 from ..exceptions import ConnectionForced
 
@@ -32,16 +30,3 @@ def is_child_process() -> bool:
     """Return whether this is one of the processes in which a worker runs its handlers."""
     multiprocessing = sys.modules.get("multiprocessing")  # slow to import
     return multiprocessing is not None and multiprocessing.current_process().name == CHILD_NAME
-
-
-async def first_of(*functions: Callable[[], Awaitable[object]]) -> None:
-    """Run coroutine functions until one returns or raises, and cancel the rest."""
-    tasks = [asyncio.ensure_future(function()) for function in functions]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    for task in done:
-        task.result()

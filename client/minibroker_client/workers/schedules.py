@@ -21,11 +21,11 @@ from minibroker.jobs.requests import STATES, JobRequest
 from minibroker.wire.properties import CONDITION
 
 from .common import logger
-from .dialects.job_requests import until_unlocked
 from .job import Job
 from .outgoing import OutgoingJob
 from .queues import HandlerQueues
 from .sessions import Session
+from .tasks import until_unlocked
 from .timetable import Timetable, from_datetime, to_datetime
 
 TOLERATED_DELAY = 2000

@@ -98,8 +98,9 @@ class JobsClient(AsyncioClient):
 
     def __init__(self, stack, url, options):
         self._client = stack.enter_context(JobClient(url, transport_options=options))
-        self._thread, inner = self._client._started()
-        sessions = self.run(inner._sender_for_threads)._sessions
+        loop = self._client._loop_client()
+        self._thread = loop._thread
+        sessions = self.run(loop.client._sender).requests._sessions
         self.run(sessions.retry, self._keep_connection, (), print)
 
     async def _keep_connection(self, session):

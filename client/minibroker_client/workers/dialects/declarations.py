@@ -11,7 +11,7 @@ from .reply_texts import current_setting
 if TYPE_CHECKING:
     from ...queue import Queue
     from ...transport.base import Declared
-    from ..channel_pool import ChannelPool
+    from ..channels import Channels
 
 QUORUM = {"x-queue-type": "quorum"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
@@ -24,7 +24,7 @@ DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
 
 
 async def declare_work_queue(
-    pool: ChannelPool, name: str, definition: Queue | None
+    pool: Channels, name: str, definition: Queue | None
 ) -> dict[str, Any] | None:
     """Declare a queue from its definition. Without one, accept any existing queue of that name.
 
@@ -50,7 +50,7 @@ async def declare_work_queue(
     return (definition._arguments() or {}) | flags
 
 
-async def ensure_queue(pool: ChannelPool, name: str, arguments: dict[str, Any]) -> Declared | None:
+async def ensure_queue(pool: Channels, name: str, arguments: dict[str, Any]) -> Declared | None:
     """Declare a durable queue, or accept an existing one that an operator has configured.
 
     Returns the broker's reply, or `None` if the queue is not known to have these arguments.
@@ -65,21 +65,19 @@ async def ensure_queue(pool: ChannelPool, name: str, arguments: dict[str, Any]) 
         return None
 
 
-async def _declare_with_bindings(pool: ChannelPool, queue: Queue, defaults: dict[str, Any]) -> None:
+async def _declare_with_bindings(pool: Channels, queue: Queue, defaults: dict[str, Any]) -> None:
     await pool.declare(
         queue.name, durable=queue.durable, exclusive=queue.exclusive,
         auto_delete=queue.auto_delete, arguments=defaults | (queue._arguments() or {}),
     )  # fmt: skip
     own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
-    async with pool.channel() as channel:
-        for each in (own, *queue.bindings):
-            exchange = each.exchange
-            if exchange is None or not exchange.name:
-                continue
-            if not (exchange.no_declare or exchange.name.startswith("amq.")):
-                await channel.declare_exchange(
-                    exchange.name, exchange.type, passive=exchange.passive,
-                    durable=exchange.durable, auto_delete=exchange.auto_delete,
-                    arguments=exchange.arguments,
-                )  # fmt: skip
-            await channel.bind_queue(queue.name, exchange.name, each.routing_key, each.arguments)
+    for each in (own, *queue.bindings):
+        exchange = each.exchange
+        if exchange is None or not exchange.name:
+            continue
+        if not (exchange.no_declare or exchange.name.startswith("amq.")):
+            await pool.declare_exchange(
+                exchange.name, exchange.type, exchange.arguments, passive=exchange.passive,
+                durable=exchange.durable, auto_delete=exchange.auto_delete,
+            )  # fmt: skip
+        await pool.bind(queue.name, exchange.name, each.routing_key, each.arguments)

@@ -13,7 +13,7 @@ from minibroker.jobs.names import REPLY_QUEUE_PREFIX
 
 from ...aio.async_channel import CONNECTION_ERRORS
 from ...aio.async_message import IncomingMessage
-from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
+from ...exceptions import MessageNacked, MessageReturned, NotFound
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...network.protocol.shell import because_blocked
 from ...transport.steps import TRANSPORT_ERRORS
@@ -21,6 +21,7 @@ from ..common import GRACE
 from ..failures import typical_of_stop
 from ..sessions import Session, Sessions
 from ..subscriptions import Consumers, Subscription
+from .requests import closed_error
 
 REPLY_PREFETCH = 100
 
@@ -201,11 +202,6 @@ class Calls:
             self._task.cancel()
         if not self._task.done():
             await asyncio.wait([self._task])
-
-
-def closed_error() -> ConnectionLost:
-    """Build the error for an operation that the closing of its client has interrupted."""
-    return typical_of_stop(ConnectionLost("the client was closed during the call"))
 
 
 def _new_reply_queue_name() -> str:

@@ -10,43 +10,39 @@ from ...queue import Queue
 from ..common import logger
 from ..dialects.declarations import declare_work_queue
 from ..outgoing import OutgoingJob
-from ..sessions import Session
+from .requests import RequestSession
 
 if TYPE_CHECKING:
     from ...backends.postgresql.transactions import Target
 
 
 class DeclaredQueues:
-    """A sender's latest declaration of each queue. Only its coroutines need the event loop."""
+    """A sender's latest declaration of each queue."""
 
     def __init__(self) -> None:
         self.targets: dict[str, tuple[Queue | None, Target]] = {}
         """The PostgreSQL queues for `transaction=`, each with the definition that it was given."""
-        self._latest: dict[str, tuple[Session, Queue | None]] = {}
+        self._latest: dict[str, tuple[RequestSession, Queue | None]] = {}
         self._arguments: dict[str, dict[str, object] | None] = {}
         """The arguments that the broker has accepted, or `None` if the queue may have others."""
         self._checked: set[str] = set()
-        self._indexed: dict[str, Session] = {}
+        self._indexed: dict[str, RequestSession] = {}
 
-    def is_outdated(self, outgoing: OutgoingJob, session: Session) -> bool:
+    def is_outdated(self, outgoing: OutgoingJob, session: RequestSession) -> bool:
         """Return whether a send has a definition that was not declared on this connection."""
         declared_on, definition = self._latest.get(outgoing.queue, (None, None))
         is_current = declared_on is session and definition is outgoing.definition
         return outgoing.definition is not None and not is_current
 
-    async def declare(self, outgoing: OutgoingJob, session: Session) -> None:
+    async def declare(self, outgoing: OutgoingJob, session: RequestSession) -> None:
         """Declare the queue of a send."""
         queue, definition = outgoing.queue, outgoing.definition
         self._arguments[queue] = await declare_work_queue(session.pool, queue, definition)
         self._latest[queue] = session, definition
 
-    def is_indexed(self, outgoing: OutgoingJob, session: Session) -> bool:
-        """Return whether `prepare_unique` has been called on this connection."""
-        return self._indexed.get(outgoing.queue) is session
-
-    async def prepare_unique(self, outgoing: OutgoingJob, session: Session) -> None:
+    async def prepare_unique(self, outgoing: OutgoingJob, session: RequestSession) -> None:
         """Have the broker index a queue's IDs. Raises `NotSupported` if it has no unique jobs."""
-        if not self.is_indexed(outgoing, session):
+        if self._indexed.get(outgoing.queue) is not session:
             requests = session.dialect.job_requests("unique=")
             await requests.perform(JobRequest("index", outgoing.queue, states=STATES))
             self._indexed[outgoing.queue] = session
@@ -57,7 +53,7 @@ class DeclaredQueues:
             return False
         return self._arguments.get(outgoing.queue) is not None
 
-    async def check_priority(self, outgoing: OutgoingJob, session: Session) -> None:
+    async def check_priority(self, outgoing: OutgoingJob, session: RequestSession) -> None:
         """Log a warning if a send's priority is known to have no effect, once for each queue."""
         if not self.has_unchecked_priority(outgoing):
             return

@@ -8,7 +8,7 @@ from minibroker.common.file_urls import absolute_file_url
 from minibroker.common.signals import suppress_errors
 
 from ...settings.parameters import destinations
-from ..sessions import Url
+from ..destination import Url
 
 
 class PinnedUrl:
