@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from minibroker.common.advice import warn_user
+from minibroker.common.urls import LOCAL_SCHEMES
 
 from ..transport import get_transport
 from ..transport.base import EmbeddedBroker
@@ -57,7 +58,8 @@ class EntryPoint:
         if recover:
             options["recover"] = True
         for each in places:
-            get_transport(each.transport)  # an unknown scheme fails now
+            if each.transport not in LOCAL_SCHEMES:  # which would load the broker in this thread
+                get_transport(each.transport)  # an unknown scheme fails now
         self.check(options, settings_for(options, places))
         options |= self.overrides
         return places, options

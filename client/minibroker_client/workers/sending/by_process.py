@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from typing import Protocol
-
-from minibroker.common import threads
 
 
 class Closable(Protocol):
@@ -35,9 +32,8 @@ class ByProcess[T: Closable]:
             return None
         return entry
 
-    def create(self, make: Callable[[], T]) -> T:
-        """Add an entry. If threads race, one is stored, and the others are garbage-collected."""
-        entry = threads.call("minibroker-setup", make)  # an interrupt could leak the import lock
+    def add(self, entry: T) -> T:
+        """Add an entry. If threads race, one is returned, and the others are garbage-collected."""
         return self._entries.setdefault(os.getpid(), entry)
 
     def close(self) -> None:

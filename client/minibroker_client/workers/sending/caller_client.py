@@ -27,10 +27,13 @@ class CallerClient(JobControl):
 
     def __init__(self, url: Url, accept: Iterable[str] | None = None, **arguments: Any) -> None:
         (place,), options = WORKER.resolve(url, **arguments)
-        WORKER.check({"recover": arguments.get("recover")}, settings_for(options, [place]))
+        settings = settings_for(options, [place])
+        WORKER.check({"recover": arguments.get("recover")}, settings)
         check_reachable(place)
         self.is_shared, self.is_closed = place.is_shared_directory, False
-        connection = partial(CallerRequests, place, options, prepare_accept_content(accept))
+        connection = partial(
+            CallerRequests, place, options, settings, prepare_accept_content(accept)
+        )
         self._sends, self._jobs = connection(BLOCKING), connection(BUSY)
         """Separate, because a server does not read from a blocked sender's connection."""
         self._latest_sender = JobSender(self._sends)

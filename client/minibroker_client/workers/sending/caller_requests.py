@@ -20,7 +20,7 @@ from minibroker.common.signals import reraise_interrupt
 
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, Connector, reconnect
 from ...settings.parameters import Parameters
-from ...settings.resolving import settings_for
+from ...settings.records import Settings
 from ...transport import steps
 from ...transport.deadlines import current_deadline
 from ..channels import MAX_POOLED_CHANNELS
@@ -41,12 +41,17 @@ class CallerRequests(Requests):
     """The operations on one blocking connection, which never suspend. Thread-safe."""
 
     def __init__(
-        self, url: Parameters, options: dict[str, Any], accept: set[str] | None, reason: str
+        self,
+        url: Parameters,
+        options: dict[str, Any],
+        settings: Settings,
+        accept: set[str] | None,
+        reason: str,
     ) -> None:
         """Prepare to connect. `reason` explains a timeout without a connection error."""
         self.schemes = [url.transport]
         self._url, self._options, self._accept, self._reason = url, options, accept, reason
-        self._settings = settings_for(options, [url])
+        self._settings = settings
         self._session: CallerSession | None = None
         self._connecting = threading.Lock()
         self._closed = threads.Latch()
