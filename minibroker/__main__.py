@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
-import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -15,7 +13,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit status, which is 1 if the output pipe
     closes early.
     """
-    atexit.register(gc.freeze)  # Python would scan every object at exit, several times.
     try:
         return run(arguments)
     except BrokenPipeError:  # The reader of the output, such as `head`, has exited.
