@@ -223,20 +223,6 @@ def test_a_publish_without_a_positive_timeout_uses_no_thread(client, timeout):
     assert threads == [threading.current_thread()]
 
 
-@pytest.mark.parametrize(
-    ("timeout", "size", "uses_thread"), [(600, 1, False), (60, 1, True), (600, 2**20 + 1, True)]
-)
-def test_a_small_publish_uses_no_thread_if_the_driver_times_out_first(
-    open_client, timeout, size, uses_thread
-):
-    client, threads = open_client(Features(response_timeout=60)), []
-    client.channel.call(QueueDeclare("q"))
-    client.confirm()
-    client.driver.before["put"] = lambda: threads.append(threading.current_thread())
-    assert client.channel.confirmed(publish(client, bytes(size), timeout))
-    assert [each is not threading.current_thread() for each in threads] == [uses_thread]
-
-
 def test_an_infinite_timeout_is_accepted(confirming):
     assert confirming.channel.confirmed(publish(confirming, b"1", math.inf), math.inf)
 

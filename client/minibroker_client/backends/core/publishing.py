@@ -18,7 +18,7 @@ from minibroker.wire.properties import Properties
 from ...exceptions import NotPublished
 from ...local.model_channel import MemoryChannel
 from ...local.model_connection import ModelConnection
-from ...remote.driver import MIB, HidesQueues
+from ...remote.driver import HidesQueues
 from ...settings.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Listener
 from ...transport.publishes import is_explicit
@@ -261,10 +261,10 @@ class PublishingChannel(MemoryChannel):
             super()._wait_for(answered, timeout)
 
     def _wait_until(self, deadline: Deadline, answered: Callable[[], bool]) -> None:
-        """Wait for confirms, without blocking in the backend beyond the deadline."""
+        """Wait for confirms without calling the backend in this thread."""
         while self._timed_calls.usable() and not self.inner.closed:
             with suppress_errors(TimeoutError):
-                self._flush_until(deadline)
+                self._timed_calls.run(partial(self.flush, "basic.publish"), deadline)
             with suppress(NotStarted):
                 self._reader.handle_events_until(deadline)
             if answered():
@@ -273,14 +273,3 @@ class PublishingChannel(MemoryChannel):
                 raise TimeoutError(NOT_CONFIRMED)
             time.sleep(MIN_POLL_INTERVAL)  # another thread is dispatching the confirms
         self._wait_for(answered, None)
-
-    def _flush_until(self, deadline: Deadline) -> None:
-        """Flush on a helper thread, unless the driver's own timeout would expire first."""
-        backend = self.backend
-        with deadline.holding(backend.lock):
-            size = sum(len(each.message.body) for each in backend.writes.puts)
-            # A slow transfer is not silent, so the driver does not limit it.
-            if size <= MIB and backend.driver.features.response_timeout < deadline.remaining():
-                self.flush("basic.publish")
-                return
-        self._timed_calls.run(partial(self.flush, "basic.publish"), deadline)

@@ -36,9 +36,7 @@ from ..core.topology import entity_key
 from ..transport import RemoteTransport
 from . import statements
 from .database import (
-    CANCEL_TIMEOUT,
     LOCK_NOT_AVAILABLE,
-    REPLY_TIMEOUT,
     SHORT_LOCK_WAIT,
     Database,
     Parameter,
@@ -74,7 +72,6 @@ FEATURES = Features(
     batch=500,
     counted_per_ms=100,
     reports_deleted_queues=True,
-    response_timeout=REPLY_TIMEOUT + CANCEL_TIMEOUT + 1,
 )
 
 

@@ -18,7 +18,6 @@ from ...transport.base import Address
 from ..core.shared import tls_options
 from .clients import (
     PORT,
-    SOCKET_TIMEOUT,
     check_writable,
     create_client,
     execute,
@@ -31,7 +30,7 @@ from .discovery import KnownNodes, Node
 from .errors import error_code, is_cross_slot, moved_to, rejects_all_writes
 from .key_names import KeyNames, choose_names, cross_slot_advice, kombu_names, slot_probe
 from .pool import SocketPool
-from .sentinel import PROMOTION_TIMEOUT, SentinelWatch
+from .sentinel import SentinelWatch
 
 REPLICA_TIMEOUT_MS = 5000
 """Milliseconds to wait for replicas. It must be shorter than the socket timeout."""
@@ -72,12 +71,6 @@ class Master:
     def prefix(self) -> str:
         """The prefix of all keys. On a clustered server, it has a hash tag."""
         return self.key_names.prefix
-
-    @property
-    def response_timeout(self) -> float:
-        """The seconds for which a command can wait for a failover, a new socket and its reply."""
-        failover = 0 if self._sentinels is None else PROMOTION_TIMEOUT
-        return failover + (self._address.connect_timeout or SOCKET_TIMEOUT) + SOCKET_TIMEOUT
 
     def _address_of(self, node: Node) -> Address:
         return replace(self._address, hostname=node[0], port=node[1])
