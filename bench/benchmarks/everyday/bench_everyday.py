@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from ...conftest import Sized
 
-ROUNDS = 5
+ROUNDS, FEW_ROUNDS = 5, 3
 LARGE = 90_000
 VARIANTS = {"small": "", "large": ", 90 kB", "deep": ", deep backlog"}
 pytestmark = pytest.mark.filterwarnings("ignore")  # the peers emit warnings
@@ -190,7 +190,12 @@ def bench_everyday(  # noqa: PLR0913 -- fixtures
                 entrant.play(new_bodies(min(units, 3), variant))
         gc.freeze()  # otherwise the collection before each turn takes most of the run
         closing.callback(gc.unfreeze)
-        repeat(benchmark, race.ours.turn, race.get_ready, ROUNDS if interface.scale else 3)
+        repeat(
+            benchmark,
+            race.ours.turn,
+            race.get_ready,
+            ROUNDS if interface.scale >= 0.5 else FEW_ROUNDS,
+        )
         race.finish()
     if benchmark.enabled:
         for entrant in ours:

@@ -63,18 +63,18 @@ def _ours(url: str, *helpers: int) -> Libraries:
     return [partial(kind, url, *helpers) for kind in kinds]
 
 
-def _on_synced_redis(site: Site, calls: str) -> Libraries:
+def _on_redis(site: Site, calls: str, *, synced: bool = True) -> Libraries:
     """Return the peers for calls that no library has on the interface itself."""
-    return _on(site.backend("redis", synced=True).url, Huey, RQ, calls=calls, note=" on Redis")
+    return _on(site.backend("redis", synced=synced).url, Huey, RQ, calls=calls, note=" on Redis")
 
 
 def _on_sqlite(site: Site) -> Libraries:
-    return _on(str(site.directory / "QUEUE"), Huey, LocalQueue) + _on_synced_redis(site, "job")
+    return _on(str(site.directory / "QUEUE"), Huey, LocalQueue) + _on_redis(site, "job")
 
 
 def _memory(site: Site) -> Libraries:
     """Leave out `MemoryHuey`, a list without acks."""
-    peers = _on("memory://", Kombu, Dramatiq) + _on_synced_redis(site, JOB_CONTROL)
+    peers = _on("memory://", Kombu, Dramatiq) + _on_redis(site, JOB_CONTROL, synced=False)
     return _ours("memory://QUEUE") + peers
 
 
@@ -90,7 +90,7 @@ def _shared(site: Site) -> Libraries:
 
 def _served(scheme: str, site: Site) -> Libraries:
     url = site.minibroker().url
-    peers = _on(url, Kombu, Pika, AioPika, Dramatiq) + _on_synced_redis(site, JOB_CONTROL)
+    peers = _on(url, Kombu, Pika, AioPika, Dramatiq) + _on_redis(site, JOB_CONTROL)
     return _ours(url.replace("amqp", scheme, 1)) + peers
 
 
@@ -170,15 +170,15 @@ TOOLS = "publish get queues jobs cancel"
 
 INTERFACES = [
     Interface("memory", _memory, ALL),
-    Interface("file", _file, ALL),
-    Interface("shared", _shared, ALL),
-    Interface("minibroker", partial(_served, "minibroker"), ALL, 3000, 0.5),
-    Interface("amqp", partial(_served, "amqp"), ALL, 3000, 0.5),
-    Interface("rabbitmq", _rabbitmq, f"{BASIC} publish_unconfirmed", 3000, 0.5),
-    Interface("redis", _redis, BASIC, 3000),
-    Interface("postgresql", _postgresql, f"{BASIC} worker_schedule {JOB_CONTROL}", 3000, 0.3),
-    Interface("mongodb", partial(_with_kombu, "mongodb"), BASIC, 2000, 0.3),
-    Interface("nats", _nats, BASIC, 3000, 0.5),
+    Interface("file", _file, ALL, scale=0.6),
+    Interface("shared", _shared, ALL, 5000, 0.5),
+    Interface("minibroker", partial(_served, "minibroker"), ALL, 2000, 0.5),
+    Interface("amqp", partial(_served, "amqp"), ALL, 2000, 0.5),
+    Interface("rabbitmq", _rabbitmq, f"{BASIC} publish_unconfirmed", 2000, 0.4),
+    Interface("redis", _redis, BASIC, 2000),
+    Interface("postgresql", _postgresql, f"{BASIC} worker_schedule {JOB_CONTROL}", 2000, 0.3),
+    Interface("mongodb", partial(_with_kombu, "mongodb"), BASIC, 1000, 0.3),
+    Interface("nats", _nats, BASIC, 2000, 0.5),
     Interface("sqs", partial(_with_kombu, "ministack"), BASIC, 300, 0.1),
     Interface("servicebus", partial(_with_kombu, "azureservicebus"), BASIC, 300, 0.1),
     Interface("command", _command, TOOLS, scale=0),

@@ -8,12 +8,14 @@ from __future__ import annotations
 import gc
 import tempfile
 import time
+from contextlib import ExitStack
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker import Broker, ManualClock, Properties
+from minibroker_client import JobClient
 
 from ...harness.race import Result, Spread
 
@@ -41,6 +43,7 @@ class Environment:
 
     def __init__(self, directory: str | None) -> None:
         self.directory = directory
+        self.clients = ExitStack()
         self.clock = ManualClock()
         self.broker = Broker(data=directory, clock=self.clock)
         self.channel = self.broker.connect().channel()
@@ -50,6 +53,12 @@ class Environment:
         self.broker.close()
         self.broker = Broker(data=self.directory, clock=self.clock)
         self.channel = self.broker.connect().channel()
+
+    def job_client(self) -> JobClient:
+        """Return a connected client, which `clients` closes."""
+        client = self.clients.enter_context(JobClient(self.broker))
+        client.job_counts("q")
+        return client
 
     def fill(self, number: int, size: int = 0, **arguments: Any) -> Channel:
         """Declare a queue `q` that dead-letters to `dead`, and publish `number` messages to it."""
@@ -249,6 +258,57 @@ def policy_per_queue(env: Environment, number: int) -> Work:
     return work
 
 
+# -- Jobs
+
+
+def listing_jobs(env: Environment, number: int, delay: int | None = None) -> Work:
+    """List `number` jobs."""
+    client = env.job_client()
+    client.send_many("q", range(number), delay=delay)
+    return lambda: sum(1 for _ in client.jobs("q"))
+
+
+def listing_delayed_jobs(env: Environment, number: int) -> Work:
+    """Run `listing_jobs` with jobs that are due in an hour."""
+    return listing_jobs(env, number, 3600)
+
+
+def delayed_sends(env: Environment, number: int) -> Work:
+    """Send `number / 5` jobs with different delays, one per millisecond."""
+    client = env.job_client()
+
+    def work() -> None:
+        for each in range(number // 5):
+            client.send("q", each, delay=60 + each % 977 * 3.001)
+            env.clock.advance("1ms")
+
+    return work
+
+
+def expiring_jobs(env: Environment, number: int, delay: int | None = None) -> Work:
+    """Let `number` jobs expire into another queue, and store that."""
+    env.fill(0, message_ttl=1000)
+    env.job_client().send_many("q", range(number), delay=delay)
+    return lambda: (env.clock.advance("5s"), env.broker.sync())
+
+
+def expiring_delayed_jobs(env: Environment, number: int) -> Work:
+    """Run `expiring_jobs` with jobs that first fall due."""
+    return expiring_jobs(env, number, 3)
+
+
+def job_calls_beside_other_queues(env: Environment, number: int) -> Work:
+    """Count, find and cancel jobs a hundred times beside `number / 10` other job queues."""
+    for each in range(number // 10):
+        env.channel.declare_queue(f"tenant{each}.dead")
+    client = env.job_client()
+    job_id = client.send("q", 1)
+    return lambda: [
+        (client.job_counts("q"), client.job("q", job_id), client.cancel("q", "missing"))
+        for _ in range(100)
+    ]
+
+
 # -- Exchanges
 
 
@@ -338,20 +398,23 @@ def fanout_after_a_restart(env: Environment, number: int) -> Work:
     return lambda: [env.channel.get(name) for name in names for _ in range(10)]
 
 
+JOBS: list[Prepare] = [
+    listing_jobs, listing_delayed_jobs, delayed_sends, expiring_jobs, expiring_delayed_jobs,
+]  # fmt: skip
 IN_MEMORY: list[Prepare] = [
     multiple_acks, requeuing_all, rejecting_all, delivery_limit, transaction,
     closing_with_much_undelivered, consumers_on_one_channel, readers_of_a_stream, shared_prefetch,
     shared_prefetch_on_one_queue, shared_prefetch_with_another_channel,
     expiry_into_another_queue, delayed_to_one_time, shorter_limit, dead_letter_chain,
     purging, deleting_bound_queues, deleting_a_virtual_host,
-    policy_per_queue, growing_exchange, growing_headers_exchange,
+    policy_per_queue, growing_exchange, growing_headers_exchange, *JOBS,
 ]  # fmt: skip
 ON_DISK: list[Prepare] = [
     requeuing_all, rejecting_all, transaction, expiry_into_another_queue, shorter_limit,
     dead_letter_chain, purging, opening, opening_many_queues, fanout_after_a_restart,
-    opening_many_policies,
+    opening_many_policies, *JOBS,
 ]  # fmt: skip
-CONSTANT: list[Prepare] = [unrelated_policy]
+CONSTANT: list[Prepare] = [unrelated_policy, job_calls_beside_other_queues]
 """Operations whose time does not depend on the size, so their ratio is near one."""
 
 
@@ -366,6 +429,7 @@ def seconds(prepare: Prepare, number: int, on_disk: bool, rounds: int = 1) -> fl
             begun = time.process_time()
             work()
             least = min(least, time.process_time() - begun)
+            env.clients.close()
             env.broker.close()
     return least
 

@@ -10,7 +10,7 @@ __all__ = ["BATCH", "DELAY", "PAGE", "PREFETCH", "TIMEOUT", "Library"]
 
 PREFETCH = 100
 BATCH = 20
-PAGE = 50
+PAGE = 100
 """The number of jobs that `jobs` reads."""
 DELAY = 3600
 TIMEOUT = 60

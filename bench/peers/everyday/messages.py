@@ -45,6 +45,9 @@ class Kombu(Library):
         producer.channel.queue_declare(self.queue, passive=True)
 
     def fill(self, bodies: list[Any]) -> None:
+        if self.url.startswith("amqp"):
+            self.publish_unconfirmed(bodies)
+            return
         for body in bodies:
             self.publish(body)
 
