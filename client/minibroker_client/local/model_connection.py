@@ -249,4 +249,4 @@ class MemoryConnection(ModelConnection):
         if not model.flow_control.blocked:  # a stalled write may hold the lock
             return None
         with model.lock:
-            return model.flow_control.detail if model.flow_control.blocked else None
+            return model.flow_control.detail or None

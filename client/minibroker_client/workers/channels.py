@@ -56,9 +56,10 @@ class Channels(ABC):
         table = to_field_table(arguments)
         await self.call(spec.ExchangeDeclare(name, kind, arguments=table, **flags))
 
-    async def bind(self, queue: str, exchange: str, key: str, arguments: Arguments = None) -> None:
-        """Bind a queue to an exchange."""
-        await self.call(spec.QueueBind(queue, exchange, key, arguments=to_field_table(arguments)))
+    async def bind(self, *bindings: spec.QueueBind) -> None:
+        """Bind queues to exchanges, in order."""
+        for each in bindings:
+            await self.call(each)
 
     async def raise_if_missing(self, queue: str) -> None:
         """Raise `NotFound` if a queue does not exist."""

@@ -197,6 +197,18 @@ def test_deleted_delay_queues_and_exchanges_are_declared_again(broker, rpc, chan
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize("stage", ["1s", "4s", "due"])
+def test_each_deleted_stage_is_noticed_although_the_bindings_share_a_round_trip(
+    broker, rpc, channel, stage
+):
+    rpc.send("jobs", 1, delay=7)
+    broker.clock.advance(7)
+    channel.delete_queue(f"jobs.delay.{stage}")
+    rpc.send("jobs", 2, delay=7)
+    broker.clock.advance(7)
+    assert bodies(broker) == [1, 2]
+
+
 def test_due_message_waits_for_its_full_queue_without_holding_up_others(broker, rpc):
     full = Queue("jobs", max_length=1, queue_arguments={"x-overflow": "reject-publish"})
     rpc.send(full, 1)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from minibroker.wire.amqp.spec import QueueBind
+
 from ...exceptions import AccessRefused, NotFound, PreconditionFailed
 from ...exchange import binding
+from ...transport.property_records import to_field_table
 from .reply_texts import current_setting
 
 if TYPE_CHECKING:
@@ -80,4 +83,5 @@ async def _declare_with_bindings(pool: Channels, queue: Queue, defaults: dict[st
                 exchange.name, exchange.type, exchange.arguments, passive=exchange.passive,
                 durable=exchange.durable, auto_delete=exchange.auto_delete,
             )  # fmt: skip
-        await pool.bind(queue.name, exchange.name, each.routing_key, each.arguments)
+        table = to_field_table(each.arguments)
+        await pool.bind(QueueBind(queue.name, exchange.name, each.routing_key, arguments=table))
