@@ -13,7 +13,6 @@ import pytest
 
 from minibroker_client import aio
 from minibroker_client.aio.shells import threaded
-from minibroker_client.aio.shells.call_queue import CALL
 from minibroker_client.aio.shells.threaded import ThreadedShell
 from minibroker_client.exceptions import (
     ConnectionForced,
@@ -39,14 +38,6 @@ def url(tmp_path: Path) -> str:
 def server(third_party_server: None, tmp_path: Path) -> Iterator[RedisServer]:
     with RedisServer(tmp_path) as server:
         yield server
-
-
-def block_thread(shell: Any) -> threading.Event:
-    """Keep the shell's thread busy until the returned event is set."""
-    entered, free = threading.Event(), threading.Event()
-    shell._queue.request(CALL, lambda: entered.set() or free.wait(TIMEOUT))
-    assert entered.wait(TIMEOUT)
-    return free
 
 
 @pytest.mark.integration
@@ -83,13 +74,13 @@ def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None
             await channel.declare_queue("q")
             shell: Any = connection._shell
             submitted: list[Any] = []
-            add = shell._queue._add
+            submit = shell._queue._submit
 
-            def counted(call: Any) -> None:
-                submitted.append(call)
-                add(call)
+            def counted(function: Any) -> Any:
+                submitted.append(function)
+                return submit(function)
 
-            shell._queue._add = counted
+            shell._queue._submit = counted
             for _ in range(5):
                 await channel.publish("", "q", b"x")
             assert len(submitted) == 5
@@ -103,7 +94,8 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
             channel = await connection.channel()
             await channel.declare_queue("q")
             shell: Any = connection._shell
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             first = asyncio.create_task(channel.publish("", "q", b"1"))
             second = asyncio.create_task(channel.publish("", "q", b"2"))
             await asyncio.sleep(0)
@@ -180,7 +172,8 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
                 return ack(leases)
 
             driver.ack = counted
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             for message in messages:
                 assert message is not None
                 message.ack()
@@ -208,7 +201,8 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             assert isinstance(shell, ThreadedShell)
             held = list(shell._inner.backend.leases.held.values())
             held[-1].deadline = 0.0
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             first.ack()
             late.ack()
             free.set()
@@ -295,9 +289,10 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
                 return lease(requested, wait)
 
             driver.lease = counted
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             gets = [asyncio.create_task(queue.get()) for _ in range(10)]
-            await async_wait_until(lambda: shell._queue._waiting.qsize() >= 10)
+            await async_wait_until(lambda: len(shell._queue._waiting) >= 10)
             free.set()
             got = await asyncio.gather(*gets)
             assert [each.body for each in got if each] == [b"%d" % each for each in range(10)]
@@ -331,7 +326,8 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
 
             watch("put")
             watch("ack")
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             published: list[Any] = []
             for message in messages:
                 assert message is not None
@@ -354,7 +350,8 @@ def test_cancelled_gets_requeue_their_messages(url: str) -> None:
             for _ in range(3):
                 await channel.publish("", "q", b"x")
             shell: Any = connection._shell
-            free = block_thread(shell)
+            free = threading.Event()
+            shell._thread.submit(free.wait, TIMEOUT)
             gets = [asyncio.create_task(queue.get()) for _ in range(5)]
             await asyncio.sleep(0)
             for each in gets[:4]:

@@ -10,13 +10,9 @@ import asyncio
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, NamedTuple
-
-from minibroker.common.green import new_queue
 
 from ...backends.core.batched_gets import BatchedGets
 
@@ -29,10 +25,6 @@ SEND = "send"
 """The kind of a publish, ack, nack or reject. Consecutive ones are sent as one batch."""
 GET = "get"
 """The kind of a `basic.get`. Consecutive ones share one request."""
-LINGER = 0.02
-"""Seconds for which the thread waits for the next call. Returning to its executor in between would
-cost as much as a publish to Redis.
-"""
 type Outcome = tuple[asyncio.Future[Any] | None, object, Exception | None]
 """A finished call's future, result and error."""
 
@@ -68,9 +60,11 @@ class CallQueue:
         self._backend = backend
         self._submit = submit
         self._on_finished = on_finished
-        self._waiting: SimpleQueue[Call] = new_queue()
-        self._serving = threading.Lock()
-        """Held from submitting `_serve` until it returns, so that the calls stay in order."""
+        self._waiting: list[Call] = []
+        self._lock = threading.Lock()
+        """Protects `_waiting`, which the thread empties."""
+        self._running = threading.Lock()
+        """Keeps the calls in order when the event loop takes over from the thread at exit."""
 
     def request[T](
         self, kind: str, function: Callable[[], T], queue: str = ""
@@ -85,62 +79,60 @@ class CallQueue:
         self._add(Call(SEND, "", function, None))
 
     def _add(self, call: Call) -> None:
-        self._waiting.put(call)
-        if self._serving.acquire(blocking=False):
-            try:
-                self._submit(partial(self._serve, LINGER))
-            except RuntimeError:  # Python ends an executor's thread before it runs exit handlers
-                self._serve(0)
+        with self._lock:
+            self._waiting.append(call)
+            if len(self._waiting) > 1:
+                return
+        try:
+            self._submit(self._run_waiting)
+        except RuntimeError:  # Python ends an executor's thread before it runs the exit handlers
+            self._run_waiting()
 
     # -- On the thread
 
-    def _serve(self, linger: float) -> None:
-        while True:
-            try:
-                while calls := self._take(0 if self._backend.closed else linger):
-                    self._run_in_batches(calls)
-            finally:
-                self._serving.release()
-            if self._waiting.empty() or not self._serving.acquire(blocking=False):
-                return
-
-    def _take(self, timeout: float) -> list[Call]:
-        try:
-            calls = [self._waiting.get(timeout=timeout)]
-        except Empty:
-            return []
-        return calls + [self._waiting.get() for _ in range(self._waiting.qsize())]
+    def _run_waiting(self) -> None:
+        with self._running:
+            with self._lock:
+                calls, self._waiting = self._waiting, []
+            self._run_in_batches(calls)
 
     def _run_in_batches(self, calls: list[Call]) -> None:
         for kind, group in groupby(calls, attrgetter("kind")):
             batch = [each for each in group if each.future is None or not each.future.cancelled()]
             if kind == SEND:
-                self._report(self._send(batch))
+                self._send(batch)
             elif kind == GET:
                 with BatchedGets(self._backend.writes, [each.queue for each in batch]):
-                    self._report([_run(each) for each in batch])
+                    self._run(batch)
             else:
                 for each in batch:
-                    self._report([_run(each)])
+                    self._run([each])
+            # A call may have settled a delivery or added a consumer.
+            self._backend.fetcher.notify_credit()
 
-    def _send(self, batch: Sequence[Call]) -> list[Outcome]:
+    def _send(self, batch: Sequence[Call]) -> None:
         """Run calls that buffer their output until the last of them sends it."""
-        backend, outcomes = self._backend, list[Outcome]()
+        backend = self._backend
+        last = len(batch) - 1
         try:
-            for each in batch:
-                backend.more_follows = each is not batch[-1]
-                outcomes.append(_run(each))
+            failed = self._run(batch, lambda index: setattr(backend, "more_follows", index < last))
         finally:
             backend.more_follows = None
-        if backend.writes.has_pending and any(error is not None for _, _, error in outcomes):
-            backend.renewer.flush_soon()  # the last call failed before it sent the batch
-        return outcomes
+        if failed and backend.writes.has_pending:  # the last call failed before it sent the batch
+            backend.renewer.flush_soon()
 
-    def _report(self, outcomes: list[Outcome]) -> None:
-        """Wake the event loop. This comes last, because the loop must then wait for the GIL."""
-        self._backend.fetcher.notify_credit()  # a call may have acked, or added a consumer
+    def _run(self, batch: Sequence[Call], before: Callable[[int], None] = lambda _: None) -> bool:
+        """Run calls and pass their outcomes to the event loop. Returns whether any call failed."""
+        outcomes: list[Outcome] = []
+        for index, each in enumerate(batch):
+            before(index)
+            try:
+                outcomes.append((each.future, each.function(), None))
+            except Exception as error:  # noqa: BLE001 -- raised to the caller
+                outcomes.append((each.future, None, error))
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._complete, outcomes)
+        return any(error is not None for _, _, error in outcomes)
 
     # -- In the event loop
 
@@ -158,10 +150,3 @@ class CallQueue:
                 future.set_exception(error)
         # The callers resume first, because an event may refer to the result of one of their calls.
         self._loop.call_soon(self._on_finished, errors)
-
-
-def _run(call: Call) -> Outcome:
-    try:
-        return call.future, call.function(), None
-    except Exception as error:  # noqa: BLE001 -- raised to the caller
-        return call.future, None, error
