@@ -13,6 +13,7 @@ import pytest
 
 from minibroker import Broker, shared
 from minibroker.common.stop_flag import StopFlag
+from minibroker.common.threads import submit
 from minibroker_client import JobClient, Worker
 
 from ..support.platforms import requires
@@ -87,6 +88,12 @@ def send_three(client):
         client.send("a", number, message_id=str(number))
 
 
+def send_from_another_thread(client):
+    """Send from a thread that cannot take a lock which the interrupt has leaked."""
+    sending = submit("next", partial(client.send, "a", "next", timeout=TIMEOUT))
+    sending.result(TIMEOUT)
+
+
 @pytest.mark.parametrize("name", ["first send", *CALLS])
 def test_call_happens_once_or_not_at_all(name, kind, tmp_path, limit):
     def trial(run):
@@ -95,7 +102,7 @@ def test_call_happens_once_or_not_at_all(name, kind, tmp_path, limit):
                 if name in CALLS:
                     send_three(client)
                 interrupt(run, partial(CALLS[name.removeprefix("first ")], client))
-                client.send("a", "next")
+                send_from_another_thread(client)
                 # A job that was already on its way may arrive after the next one.
                 found = sorted(bodies(client), key=str)
             wait_for_threads()
@@ -134,7 +141,7 @@ def test_send_to_a_shared_directory_happens_once_or_not_at_all(short_tmp_path, l
         with JobClient(url) as client:
             send_three(client)
             interrupt(run, partial(client.send, "a", "new"))
-            client.send("a", "next")
+            send_from_another_thread(client)
             jobs = list(client.jobs("a"))
             for each in jobs:
                 client.cancel("a", each.message_id)
@@ -144,6 +151,24 @@ def test_send_to_a_shared_directory_happens_once_or_not_at_all(short_tmp_path, l
         keeper.job_counts("a")
         sweep(trial, limit, within="minibroker")
     shared.take_over(short_tmp_path).release()
+
+
+@pytest.mark.parametrize(
+    ("url", "module"),
+    [("memory://locks", "local.shared_brokers"), ("file:{}?shared=true", "network.reader_lock")],
+    ids=["memory", "shared"],
+)  # fmt: skip
+def test_interrupted_send_leaves_no_lock_held(short_tmp_path, url, module):
+    def trial(run):
+        interrupt(run, partial(client.send, "a", "new"))
+        send_from_another_thread(client)
+
+    with Broker(data=short_tmp_path) as broker:
+        broker.share()
+        with JobClient(url.format(short_tmp_path)) as client:
+            send_three(client)
+            sweep(trial, within=f"minibroker_client.{module}")
+            client.purge("a")
 
 
 def test_interrupts_use_up_no_channel(tmp_path, limit):

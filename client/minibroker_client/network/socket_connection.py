@@ -224,11 +224,11 @@ class SocketConnection(ConnectionExtras):
         self._wire.interrupt()
 
     def release_leaked_locks(self) -> None:
-        """Release the locks that an interrupt has leaked from a `with`.
+        """Release the locks that an interrupt has leaked.
 
         The calling thread must not be inside another call on this connection.
         """
-        for lock in self.guard, self._dispatch_lock:
+        for lock in self.guard, self._dispatch_lock, self._reader_lock:
             with suppress(RuntimeError):  # this thread does not hold it
                 lock.release()
 

@@ -34,3 +34,8 @@ def test_callers_and_handlers_can_query_with_django(library, order):
 @pytest.mark.parametrize("fresh_amqp_server", ["minibroker"], indirect=True)
 def test_calls_work_with_many_open_files_and_after_a_fork(fresh_amqp_server):
     run("green_fork.py", "gevent", fresh_amqp_server.url)
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_series_of_sends_lets_other_greenlets_run(library):
+    run("green_sending.py", library)

@@ -6,13 +6,14 @@ would with SQLite, unless another thread is already doing so.
 
 from __future__ import annotations
 
+import time
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from time import sleep
 from typing import TYPE_CHECKING, Any, cast
 
+from minibroker.common.green import patches_threads
 from minibroker.common.interrupts import interruptible, uninterruptible
 from minibroker.common.real_time import monotonic
 from minibroker.errors import PublisherBlocked, PublisherRefused
@@ -36,8 +37,9 @@ if TYPE_CHECKING:
     from ...network.shared_directory import JobConnection
 
 FROM_THE_BROKER = (
-    "cannot call a client while its in-process broker is in the middle of a change. In a logging "
-    "handler, filter out the records of the loggers `minibroker` and `minibroker_client`"
+    "cannot call a client while its in-process broker is in the middle of a change. Do not call "
+    "it from `__del__`. In a logging handler, filter out the records of the loggers `minibroker` "
+    "and `minibroker_client`"
 )
 
 
@@ -89,6 +91,7 @@ class CallerSession(Channels, BrokerFacts):
         finally:
             self._idle.append(channel)
 
+    @interruptible
     async def run_blocking(self, function: Callable[[bool], Any]) -> Any:
         """Call a function in this thread, where it may block."""
         return function(True)
@@ -130,15 +133,19 @@ class InProcessSession(LocalFacts, CallerSession):
         self._inner, self._model = inner, inner.inner.vhost.broker
         journal = self._model.journal
         self._committer = None if journal is None else cast("Committer", journal.committer)
+        self._is_green = patches_threads()
         super().__init__(inner, url, accept)
 
+    @uninterruptible
     def run[T](self, attempt: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run an attempt, unless another thread's stalled write holds the lock until the deadline.
 
-        Signal handlers are delayed while this thread holds the lock, so none can leak it.
+        Signal handlers run only while it waits, so they cannot leak a lock.
         """
         if self.is_locked_by_caller:
             raise RuntimeError(FROM_THE_BROKER)
+        if self._is_green:
+            time.sleep(0)  # a series of calls would never let other greenlets run
         if not self._model.lock.acquire(timeout=time_left()):
             raise TimeoutError
         self._model.lock.release()
@@ -152,7 +159,6 @@ class InProcessSession(LocalFacts, CallerSession):
         """Disconnect, and end the waits of other threads."""
         self._inner.close()
 
-    @uninterruptible
     def _open_channel(self) -> ClientChannel:
         channel = super()._open_channel()
         if self._inner._write_out is not None:
@@ -187,7 +193,7 @@ def _once_written(channel: PersistentChannel, reply: object) -> object:
     for delay in channel.storage_retries(False, inf):
         if not (left := time_left()):
             raise TimeoutError
-        sleep(min(delay, left))
+        time.sleep(min(delay, left))
     return reply
 
 
