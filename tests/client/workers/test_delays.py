@@ -274,7 +274,8 @@ def test_celery_task_waits_for_its_eta_without_a_slot(broker, serve, keep):
 def test_celery_task_with_an_invalid_eta_fails(broker, serve):
     serve(pytest.fail)
     publish(broker, 7, headers={"task": "add", "eta": "tomorrow"})
-    assert "cannot delay the Celery task" in broker.assert_dead_lettered("jobs").exception
+    failed = broker.assert_dead_lettered("jobs", within=TIMEOUT)
+    assert "cannot delay the Celery task" in failed.exception
 
 
 @pytest.mark.integration
