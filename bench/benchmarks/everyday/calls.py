@@ -196,7 +196,7 @@ class Call:
 _CALLS = [
     Call("publish", "publish", each_body, 50),
     Call("publish_unconfirmed", "publish_unconfirmed", all_bodies, 200),
-    Call("get", "get", take_each, 50),
+    Call("get", "get", take_each, 50, nearest=("worker",)),
     Call("consume", "consume", take_all, 100, nearest=("get", "worker")),
     Call("iterate", "iterate", take_all, 50, nearest=("get", "worker")),
     Call("open_publish_close", "publish", reopen, 3, "small deep"),
@@ -212,7 +212,7 @@ _CALLS = [
     Call("worker_keep", "kept_worker", drain, 100),
     Call("worker_progress", "progress_worker", drain, 100, "small"),
     Call("worker_batch", "batch_worker", drain, 100, "small large", ("worker", "consume")),
-    Call("worker_start_stop", "worker", start_and_stop, 1, "small deep"),
+    Call("worker_start_stop", "worker", start_and_stop, 1, "small deep", ("open_publish_close",)),
     Call("worker_schedule", "scheduled_worker", start_and_stop, 1, "small", ("worker_start_stop",)),
     Call("queues", "queues", inspect, 10, "small deep"),
     Call("job_counts", "job_counts", inspect, 20, "small deep"),

@@ -119,8 +119,10 @@ def _postgresql(site: Site) -> Libraries:
         connector=procrastinate.SyncPsycopgConnector(conninfo=url)
     ).open() as app:
         app.schema_manager.apply_schema()
-    without_acks = "publish open_publish_close send send_delayed open_send_close jobs"
-    return _ours(url) + _on(url, Procrastinate) + _on(url, Huey, calls=without_acks)
+    # huey has no acks here, so its worker only competes where Procrastinate lacks the feature.
+    calls = """publish open_publish_close send send_delayed open_send_close jobs
+        call worker_keep worker_progress"""
+    return _ours(url) + _on(url, Procrastinate) + _on(url, Huey, calls=calls)
 
 
 def _nats(site: Site) -> Libraries:
