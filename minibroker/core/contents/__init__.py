@@ -356,7 +356,8 @@ class Contents:
 
         Returns `None` for any other request, or if it would take longer. Nothing has changed then.
         """
-        is_lookup = request.operation == "list" and request.message_id
+        is_in_memory = self._model.journal is None  # otherwise a lookup may wait for the disk
+        is_lookup = request.operation == "list" and request.message_id and is_in_memory
         if self._model.overdue or not (is_lookup or request.operation in {"count", "time"}):
             return None
         lock, end = self._model.lock, monotonic() + SLICE_SECONDS
