@@ -40,12 +40,12 @@ class EntryPoint:
         self,
         hostname: str | Sequence[str] | EmbeddedBroker,
         *,
-        recover: bool = False,
+        recover: bool | None = None,
         transport_options: Mapping[str, Any] | None = None,
         virtual_host: str | None = None,
         **parameters: Any,
-    ) -> tuple[list[Parameters], dict[str, Any]]:
-        """Validate the arguments of `aio.connect`, and return its URLs and transport options."""
+    ) -> tuple[list[Parameters], dict[str, Any], Settings]:
+        """Validate the arguments of `aio.connect`, and return its URLs, options and settings."""
         urls, broker = destinations(hostname)
         if not urls and broker is None:
             raise ValueError(f"no URL to connect to: {hostname!r}")
@@ -62,7 +62,9 @@ class EntryPoint:
                 get_transport(each.transport)  # an unknown scheme fails now
         self.check(options, settings_for(options, places))
         options |= self.overrides
-        return places, options
+        settings = settings_for(options, places)
+        self.check({"recover": recover}, settings)
+        return places, options, settings
 
     def check(self, options: Mapping[str, Any], settings: Settings) -> None:
         """Warn about each option that has no effect here."""

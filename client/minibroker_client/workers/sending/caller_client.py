@@ -14,7 +14,6 @@ from minibroker.common import threads
 
 from ...serialization import prepare_accept_content
 from ...settings.entry_points import WORKER
-from ...settings.resolving import settings_for
 from ..destination import Url
 from .caller_requests import CallerRequests, is_inside_operation
 from .job_control import JobControl
@@ -26,9 +25,7 @@ class CallerClient(JobControl):
     """The sends and job requests of `aio.JobClient`, as coroutines that never suspend."""
 
     def __init__(self, url: Url, accept: Iterable[str] | None = None, **arguments: Any) -> None:
-        (place,), options = WORKER.resolve(url, **arguments)
-        settings = settings_for(options, [place])
-        WORKER.check({"recover": arguments.get("recover")}, settings)
+        (place,), options, settings = WORKER.resolve(url, **arguments)
         check_reachable(place)
         self.is_shared, self.is_closed = place.is_shared_directory, False
         connection = partial(
