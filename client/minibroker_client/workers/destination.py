@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from ..lifecycle.reconnect import Outage
 from ..settings.parameters import Parameters, destinations
@@ -12,13 +13,15 @@ from ..transport.base import EmbeddedBroker
 type Url = str | Sequence[str] | EmbeddedBroker
 
 
-def is_local(url: Url) -> bool:
-    """Return whether a URL leads to one in-process broker or data directory, without failover."""
+def needs_loop(url: Url, options: Mapping[str, Any] | None) -> bool:
+    """Return whether a connection has work between calls: a network's, or the application's."""
+    if options and (options.get("on_blocked") or options.get("on_unblocked")):
+        return True
     urls, broker = destinations(url)
     if len(urls) != 1:
-        return broker is not None
+        return broker is None
     parameters = Parameters().with_url(urls[0])
-    return parameters.is_embedded or parameters.is_shared_directory
+    return not (parameters.is_embedded or parameters.is_shared_directory)
 
 
 def memory_broker_name(url: Parameters) -> str | None:

@@ -177,7 +177,6 @@ class InProcessSession(LocalFacts, CallerSession):
             raise TimeoutError
         if self._committer is not None:
             self._committer.end_own_commit()
-        self._inner.reader.handle_events()  # calls `on_blocked`
         with self._model.lock, suppress(PublisherBlocked, PublisherRefused):  # publishing tells
             self._model.flow_control.wait(min(left, CLAIM_INTERVAL), lambda: self.closed)
 
