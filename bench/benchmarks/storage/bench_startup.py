@@ -14,15 +14,22 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
+
 from ...harness.race import Contender, Race
 
 if TYPE_CHECKING:
     from ...conftest import RunRace
 
-OURS = """
+PUT = """
 from minibroker_client import Connection
 with Connection(f"file://{path}") as connection:
     connection.SimpleQueue("jobs").put("job")
+"""
+SEND = """
+from minibroker_client import JobClient
+with JobClient(f"file://{path}") as client:
+    client.send("jobs", "job")
 """
 HUEY = """
 import sys
@@ -62,8 +69,9 @@ def _program(name: str, source: str, directory: Path) -> _Program:
     return _Program(name, run, 1)
 
 
-def bench_import_open_and_put(run_race: RunRace, directory: Path) -> None:
+@pytest.mark.parametrize(("call", "source"), [("put", PUT), ("send", SEND)], ids=["put", "send"])
+def bench_import_open_and_put(run_race: RunRace, directory: Path, call: str, source: str) -> None:
     """Start Python, import the library, open a new queue on disk and put one message."""
-    ours = _program("minibroker", OURS, directory)
-    peers = [_program(name, source, directory) for name, source in PEERS.items()]
-    run_race(Race("start, open and put, CPU", ours, *peers), rounds=11)
+    ours = _program("minibroker", source, directory)
+    peers = [_program(name, each, directory) for name, each in PEERS.items()]
+    run_race(Race(f"start, open and {call}, CPU", ours, *peers), rounds=11)
