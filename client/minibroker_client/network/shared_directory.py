@@ -177,11 +177,11 @@ class DirectoryTransport:
     default_port: int | None = None
     capabilities = MINIBROKER_CAPABILITIES
 
-    def connect(
-        self, address: Address, kind: type[SocketConnection] = _BlockingConnection
-    ) -> SocketConnection:
+    def connect(self, address: Address, for_jobs: bool = False) -> SocketConnection:
         """Connect to the directory's broker, which is started if necessary."""
-        connect = partial(kind, without_heartbeats(address), _BlockingProtocol, 0, False)
+        kind = JobConnection if for_jobs else _BlockingConnection
+        protocol = DirectoryProtocol if for_jobs else _BlockingProtocol
+        connect = partial(kind, without_heartbeats(address), protocol, 0, False)
         for _ in range(CONNECT_ATTEMPTS - 1):
             try:
                 return connect()

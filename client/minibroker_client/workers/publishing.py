@@ -74,12 +74,10 @@ async def publish_batch(
                     await _collect_confirms(waits, raw, route, attempts)
                 raise
             return await _collect_confirms(waits, raw, route, attempts)
-        except PublisherRefused:
-            raise
-        except PublisherBlocked:
-            pass
-        finally:
+        except BaseException as error:
             _abandon(raw, attempts)
+            if isinstance(error, PublisherRefused) or not isinstance(error, PublisherBlocked):
+                raise
         await waits.wait_for_disk(inf)
 
 

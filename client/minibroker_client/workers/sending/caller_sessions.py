@@ -242,7 +242,6 @@ def open_session(url: Parameters, address: Address, accept: set[str] | None) -> 
     if not url.is_shared_directory:
         connection = get_transport(url.transport).connect(address)
         return InProcessSession(cast("MemoryConnection", connection), url, accept)
-    from ...network import shared_directory  # noqa: PLC0415 -- like every transport
+    from ...network.shared_directory import transport  # noqa: PLC0415 -- like every transport
 
-    shared = shared_directory.transport.connect(address, shared_directory.JobConnection)
-    return SharedSession(shared, url, accept)
+    return SharedSession(transport.connect(address, for_jobs=True), url, accept)

@@ -29,10 +29,9 @@ class DeclaredQueues:
         self._indexed: dict[str, RequestSession] = {}
 
     def is_outdated(self, outgoing: OutgoingJob, session: RequestSession) -> bool:
-        """Return whether a send has a definition that was not declared on this connection."""
+        """Return whether a send's definition was not declared on this connection."""
         declared_on, definition = self._latest.get(outgoing.queue, (None, None))
-        is_current = declared_on is session and definition is outgoing.definition
-        return outgoing.definition is not None and not is_current
+        return not (declared_on is session and definition is outgoing.definition)
 
     async def declare(self, outgoing: OutgoingJob, session: RequestSession) -> None:
         """Declare the queue of a send."""
