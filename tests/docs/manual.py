@@ -36,7 +36,8 @@ class Example:
 def is_guide(page: str) -> bool:
     """Return whether a page such as `"docs/tutorial.md"` is a guide."""
     name = page.removeprefix("docs/").removesuffix(".md")
-    return name in GUIDE_PAGES or name.rpartition("/")[0] in GUIDE_FOLDERS
+    folder, _, title = name.rpartition("/")
+    return name in GUIDE_PAGES or (folder in GUIDE_FOLDERS and title != "limits")
 
 
 def guides() -> list[str]:

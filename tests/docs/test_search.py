@@ -23,7 +23,7 @@ QUESTIONS = {
     "how do I install it": "installation README",
     "enable SSL": "server/tls",
     "add a user with a password": "server/users",
-    "retry failed messages with backoff": "client/workers client/retries",
+    "retry failed messages with backoff": "jobs/workers jobs/retries",
     "use Celery without RabbitMQ": "embedding/celery testing/celery",
     "why is my message not delivered": "troubleshooting testing/diagnostics",
     "fast forward time in a test": "testing/clock",
@@ -32,7 +32,7 @@ QUESTIONS = {
     "share a queue between processes": "embedding/shared-directories",
     "maximum message size": "reference/limits backends/overview",
     "run a job every five minutes": "jobs/schedules how-do-i",
-    "get the result of a job": "jobs/results how-do-i client/rpc",
+    "get the result of a job": "jobs/results how-do-i jobs/rpc",
     "send jobs from Flask": "jobs/production how-do-i",
     "connect to Redis Sentinel": "backends/redis backends/clusters",
 }

@@ -10,7 +10,7 @@ from minibroker_client import JobClient, Worker
 from ..support.waiting import wait_until
 from .manual import example
 
-WORKERS, RETRIES = "docs/client/workers.md", "docs/client/retries.md"
+WORKERS, RETRIES = "docs/jobs/workers.md", "docs/jobs/retries.md"
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_the_lifespan_runs_the_job_of_a_request(url, capsys):
 
 @pytest.mark.usefixtures("profile")
 def test_only_connection_errors_are_retried_and_the_other_failed_jobs_are_discarded():
-    code = example("docs/client/jobs.md", "client.discard")
+    code = example("docs/jobs/managing.md", "client.discard")
     with Broker() as broker, JobClient(broker) as client:
         worker = Worker(broker)
 

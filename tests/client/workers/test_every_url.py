@@ -375,7 +375,7 @@ def test_examples_answer_calls_and_exit_on_sigterm(url, tmp_path):
 def test_worker_guide_shows_the_order_service():
     source = (EXAMPLES / "order_service.py").read_text()
     assert len(source.splitlines()) <= 25
-    guide = (EXAMPLES.parent / "docs/client/workers.md").read_text(encoding="utf-8")
+    guide = (EXAMPLES.parent / "docs/jobs/workers.md").read_text(encoding="utf-8")
     assert f"python\n{source}" in guide.split("```")
 
 
