@@ -217,7 +217,8 @@ def _pull(
     def is_auto_ack(queue: Queue) -> bool:
         return queue.no_ack if consumer.no_ack is None else consumer.no_ack
 
-    consumer.callbacks, no_ack = [keep], all(map(is_auto_ack, consumer.queues))
+    consumer.callbacks = [keep]
+    no_ack = all(map(is_auto_ack, consumer.queues))
     try:
         for done in range(limit) if limit else count():
             try:

@@ -6,7 +6,7 @@ Source: RabbitMQ documentation, "Access Control"; RFC 4514 for distinguished nam
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 NAME_SOURCE = re.compile(r"common_name|distinguished_name|(dns|email|uri)(:[0-9]{1,4})?")
@@ -31,7 +31,7 @@ def user_name(certificate: Mapping[str, Any], source: str) -> str:
         certificate: The result of `SSLSocket.getpeercert`.
         source: The part of the certificate to use, which matches `NAME_SOURCE`.
     """
-    subject = certificate.get("subject", ())
+    subject: Sequence[Sequence[tuple[str, str]]] = certificate.get("subject", ())
     if source == "distinguished_name":
         return ",".join("+".join(_attribute(*each) for each in part) for part in reversed(subject))
     if source == "common_name":

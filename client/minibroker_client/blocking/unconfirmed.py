@@ -437,9 +437,8 @@ class UnconfirmedPublishes:
 
 def _silence_error(raw: ClientChannel) -> OperationalError:
     text = f"the broker has not confirmed any message for {closing.CONFIRM_TIMEOUT:g} seconds"
-    return OperationalError(
-        with_reason(text, (raw.socket_channel and raw.socket_channel.blocked_reason) or "")
-    )
+    reason = None if raw.socket_channel is None else raw.socket_channel.blocked_reason
+    return OperationalError(with_reason(text, reason or ""))
 
 
 def _reason_for_close(raw: ClientChannel) -> MiniBrokerClientError:

@@ -46,10 +46,10 @@ class Delays:
                 await self._checked.check(connection, message.exchange, self._clock.monotonic)
 
     def _has_delay(self, message: StoredMessage) -> bool:
-        headers = message.properties.get("headers", ())
-        return X_DELAY in headers and has_plugin_delay(
-            self._host.capabilities, message.exchange, headers
-        )
+        headers = message.properties.get("headers")
+        if not headers or X_DELAY not in headers:
+            return False
+        return has_plugin_delay(self._host.capabilities, message.exchange, headers)
 
     def _leads_to_delayed(self, name: str) -> bool:
         """Return whether a declared exchange is delayed, or has declared bindings to such a one."""

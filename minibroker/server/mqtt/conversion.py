@@ -248,7 +248,8 @@ def _restore(exact: PropertyValues, values: dict[str, Any]) -> None:
     if reply and "+" not in reply and topic_of(key_of(reply)) == values.get("response_topic"):
         values["response_topic"] = reply
     if sent := exact.get("user"):
-        then, now = Counter(_user_properties(_headers(sent))), Counter(values.get("user", ()))
+        then = Counter(_user_properties(_headers(sent)))
+        now: Counter[tuple[str, str]] = Counter(values.get("user", ()))
         if then <= now:
             values["user"] = _string_pairs([*sent, *(now - then).elements()])
 

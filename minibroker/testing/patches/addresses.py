@@ -169,9 +169,9 @@ def _connect(sock: socket.socket, address: Any, connect: Callable[[Any], Any]) -
     """Call `connect` with the destination for `address`, and record a test broker's client."""
     destination = _destination(sock, address)
     is_tcp = isinstance(destination, tuple) and sock.type == socket.SOCK_STREAM
-    port: Any = destination[1] if is_tcp and len(destination) > 1 else None
+    host, port = destination[:2] if is_tcp and len(destination) > 1 else (None, None)
     try:
-        _check_guards(destination[0] if port else None, port)
+        _check_guards(host if port else None, port)
         client = before_connect(port)
     except ConsumerCrashed, WrongBroker:
         sock.close()  # `socket.create_connection` closes its socket only after an `OSError`

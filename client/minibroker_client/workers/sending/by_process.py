@@ -12,6 +12,7 @@ class Closable(Protocol):
     @property
     def is_closed(self) -> bool:
         """Whether closing has begun."""
+        ...
 
     def close(self) -> None:
         """Disconnect, or wait for an earlier call that was interrupted."""
