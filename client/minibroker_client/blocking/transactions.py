@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
 
-from ..exceptions import AMQPError
+from ..exceptions import AMQPError, PreconditionFailed
 from ..transport.base import ClientChannel, Listener
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, run
 
@@ -46,8 +46,16 @@ class Transactions:
                 with channel._client._engine.lock:
                     raw.close()
                     run(channel._lifecycle.reopen(channel._connection_lifecycle.open_transport()))
-        if self._split is None:
+        if self._split is not None:
+            return
+        try:
             channel._call(spec.TxSelect())
+        except PreconditionFailed as error:
+            if channel._confirming:
+                error.add_note(
+                    "Use transactions without confirm_select(), confirm_publish and confirm_window."
+                )
+            raise
 
     def _begin_split(self, raw: ClientChannel) -> None:
         channel = self._channel

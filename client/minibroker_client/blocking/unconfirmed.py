@@ -35,7 +35,7 @@ from ..message import returned_error
 from ..transport.base import ClientChannel, Returned
 from ..transport.deadlines import ReadInterrupted, time_until
 from ..transport.method_fields import body_bytes
-from ..transport.publishes import with_reason
+from ..transport.publishes import NACK_HINT, with_reason
 from ..transport.steps import run
 from . import closing
 from .closing import log_unreported
@@ -304,7 +304,7 @@ class UnconfirmedPublishes:
         error, messages = failures[0][0], [message for _, message in failures]
         if isinstance(error, MessageNacked):
             reasons = [str(each) for each, _ in failures if isinstance(each, MessageNacked)]
-            text = with_reason(f"the broker rejected {len(reasons)} messages", reasons[-1])
+            text = f"the broker rejected {len(reasons)} messages: {reasons[-1] or NACK_HINT}"
             error = MessageNacked(text, error.delivery_tag)
         if unsent is not None:
             messages.append(failed_message("unsent", *unsent[:4]))

@@ -403,6 +403,10 @@ def _best_match(
     return same_id or oldest
 
 
+NACK_HINT = "a queue may be full, so try again later or raise its limit"
+"""The text for a nack without a reason, which AMQP cannot carry."""
+
+
 def with_reason(text: str, reason: str) -> str:
     """Append the reason for a nack to its description, if there is one."""
     return f"{text}: {reason}" if reason else text
@@ -413,4 +417,4 @@ def nack_error(exchange: str, routing_key: str, number: int, reason: str = "") -
     text = (
         f"the broker rejected the message to exchange {exchange!r} with routing key {routing_key!r}"
     )
-    return MessageNacked(with_reason(text, reason), number)
+    return MessageNacked(with_reason(text, reason or NACK_HINT), number)

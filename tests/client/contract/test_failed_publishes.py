@@ -62,7 +62,7 @@ def test_a_refusal_is_raised_by_the_publish_or_by_closing(
 def test_a_full_queue_is_reported(connection, default, endpoint):
     default.declare_queue("small", durable=True, arguments=FULL)
     default.publish("", "small", b"1")
-    with pytest.raises(MessageNacked):
+    with pytest.raises(MessageNacked, match="full"):
         publish_and_close(connection, default, "", "small", b"2")
     assert endpoint.take_all("small") == [b"1"]
 
@@ -72,7 +72,7 @@ def test_a_full_queue_is_reported(connection, default, endpoint):
 def test_the_call_itself_raises_unless_the_broker_is_a_server(default, endpoint):
     if endpoint.proxy is not None:
         default.publish("", "odrers", b"1")
-    with pytest.raises(MessageReturned, match="there is no queue 'odrers'"):
+    with pytest.raises(MessageReturned, match=r"there is no queue 'odrers'.* mandatory=False"):
         default.wait_for_confirms() if endpoint.proxy else default.publish("", "odrers", b"1")
     default.publish("", "q", b"2")  # the failure is reported once
     default.wait_for_confirms()
@@ -270,6 +270,13 @@ def test_retry_loses_nothing_with_the_connection(connection, default, endpoint, 
     else:
         connection.close()
     assert endpoint.take_all("q") == bodies[: 6 if end == "publish" else 5]
+
+
+@pytest.mark.needs("transactions")
+@blocking_only
+def test_a_transaction_in_confirm_mode_names_the_options_to_remove(connection):
+    with pytest.raises(PreconditionFailed, match="confirm_window"):
+        connection.channel(confirm=True).tx_select()
 
 
 @pytest.mark.needs("transactions")
