@@ -179,7 +179,7 @@ def _connect(sock: socket.socket, address: Any, connect: Callable[[Any], Any]) -
     try:
         return connect(destination)
     finally:  # a non-blocking socket raises an exception while it connects
-        if client is not None:
+        if client is not None and port is not None:
             after_connect(client, port, sock)
 
 
