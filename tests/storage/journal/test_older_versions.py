@@ -20,6 +20,7 @@ RELEASES = [
     "release_0.4.0",
     "release_0.5.0",
     "release_0.6.0",
+    "release_0.7.0",
 ]
 """The output of write_release.py under each release. Version 0.1.0 is commit 0e21228."""
 
