@@ -223,12 +223,15 @@ class PolicySet:
     def match_queue(self, name: str, kind: QueueKind, operator: bool = False) -> Policy | None:
         """Return the matching policy with the highest priority for a queue, or None.
 
-        Ties go to the first policy by name. RabbitMQ leaves them unspecified.
+        Ties go to the first policy by name. RabbitMQ leaves them unspecified. A work queue's own
+        policy does not apply to its results, which its limits would delete before `keep` ends.
         """
         policies, profile = self._index[operator].candidates(name), self._profile
-        return _highest_priority(
-            each for each in policies if each.applies_to_queue(name, kind, profile)
-        )
+        matching = (each for each in policies if each.applies_to_queue(name, kind, profile))
+        if not operator and (part := part_named(name)).role == "results":
+            work = part.work_queue
+            matching = (it for it in matching if not it.applies_to_queue(work, kind, profile))
+        return _highest_priority(matching)
 
     def definition(self, name: str, kind: QueueKind) -> dict[str, FieldValue]:
         """Return the merged definition of a queue's policy and operator policy."""
@@ -253,7 +256,7 @@ class PolicySet:
         )
         merged = effective_settings(settings, policy, operator_policy)
         if merged.dead_letter_exchange is not None and part_named(name).role == "results":
-            # A pattern for the work queue matches too, but an expired result has not failed.
+            # An expired result has not failed.
             merged = replace(merged, dead_letter_exchange=settings.dead_letter_exchange)
         return merged
 

@@ -219,10 +219,24 @@ def test_result_expires_even_behind_one_that_is_kept_for_longer(broker, serve, r
     assert rpc.job_counts("jobs")["done"] == 0
 
 
+@pytest.mark.parametrize("limit", [{"max-length": 1}, {"message-ttl": 1000}, {"expires": 1000}])
+@pytest.mark.parametrize(("pattern", "is_limited"), [("^jobs", False), ("job-results$", True)])
+def test_policy_of_the_work_queue_deletes_no_results(
+    broker, serve, rpc, limit, pattern, is_limited
+):
+    broker.set_policy("limit", pattern, limit)
+    serve(str, keep=60)
+    for number in range(2):
+        rpc.send("jobs", number)
+        broker.settle()
+    broker.clock.advance(2)
+    assert (rpc.job_counts("jobs")["done"] < 2) == is_limited
+
+
 def test_expired_result_is_no_dead_letter_under_a_policy(broker, channel, serve, rpc):
     channel.declare_queue("errors", durable=True)
     target = {"dead-letter-exchange": "", "dead-letter-routing-key": "errors"}
-    broker.set_policy("errors", "^jobs", target)
+    broker.set_policy("errors", r"^jobs\.", target)
     serve(str, keep=60)
     rpc.send("jobs", 0)
     broker.clock.advance(61)
