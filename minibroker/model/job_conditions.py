@@ -21,6 +21,7 @@ from .exchanges.held_ids import HeldIds
 from .job_runs import find_runner
 from .jobs import Holder, JobQueue, check_access
 from .message import Message
+from .origin import other_owner
 from .queues import BaseQueue, Entry, Queue, Stream
 from .queues.followed_ids import FollowedIds
 
@@ -102,7 +103,8 @@ def _check(vhost: VHost, condition: Condition, message_id: str) -> list[Change] 
     queues = [*parts.places, parts.work] if condition.kind == "unfinished" else parts.places
     if any(isinstance(it, Queue) and FollowedIds.of(it).unacked(message_id) for it in queues):
         return None
-    return [drop for each in (parts.results, parts.dead) for _, drop in _jobs_in(each, message_id)]
+    finished = (job for each in (parts.results, parts.dead) for job in _jobs_in(each, message_id))
+    return [drop for job, drop in finished if other_owner(job, parts.name, vhost) is None]
 
 
 def _check_run(vhost: VHost, condition: Condition, message_id: str) -> list[Change] | None:

@@ -59,9 +59,15 @@ def possible_origins(message: Message, vhost: VHost | None = None) -> list[Origi
     return visited[:1] if _would_repeat(deaths[0], vhost) else visited
 
 
-def has_died_in(message: Message, queue: str) -> bool:
-    """Return whether a queue has ever dead-lettered a message."""
-    return any(each.queue == queue for each in _work_history(message))
+def other_owner(message: Message, queue: str, vhost: VHost) -> str | None:
+    """Return the existing queue that a dead letter belongs to, unless that is `queue`.
+
+    Several queues can share a dead-letter queue.
+    """
+    origin = origin_of(message, vhost)
+    if origin is None or origin.queue == queue or origin.queue not in vhost.queues:
+        return None
+    return None if any(each.queue == queue for each in _work_history(message)) else origin.queue
 
 
 def _origin(death: Death) -> Origin:

@@ -17,7 +17,7 @@ from ...model.dead_letter import strip_death_headers
 from ...model.exchanges import Exchange
 from ...model.exchanges.delayed import with_delay_negated
 from ...model.message import ExtendedMessage, Message, copy_message, increment_int64
-from ...model.origin import Origin, has_died_in, origin_of, possible_origins
+from ...model.origin import Origin, origin_of, other_owner, possible_origins
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import sorted_table
@@ -148,17 +148,14 @@ def to_origin(
 
 
 def to_work_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | SkipReason:
-    """Plan to return a failed job to its work queue, unless it belongs to another existing queue.
-
-    Several queues can share a dead-letter queue.
-    """
+    """Plan to return a failed job to its work queue, unless it belongs to another queue."""
+    if (owner := other_owner(message, name, vhost)) is not None:
+        return (
+            f"the message failed in queue '{owner}', not in '{name}'; requeue it from "
+            f"queue '{dead_queue(name)}' instead"
+        )
     origin = origin_of(message, vhost)
     if origin is None or origin.queue != name:
-        if origin is not None and origin.queue in vhost.queues and not has_died_in(message, name):
-            return (
-                f"the message failed in queue '{origin.queue}', not in '{name}'; requeue it from "
-                f"queue '{dead_queue(name)}' instead"
-            )
         origin = Origin(name, "", (name,))
     return to_queue(vhost, name, _requeued(message, dead_queue(name), origin))
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import cast
 
-from ...core.contents.jobs.selected import last_refs
+from ...core.contents.jobs.purging import last_refs
 from ...core.refs import Ref
 from ...errors import AccessRefused, NotAllowed
 from ...jobs.headers import SCHEDULE, SCHEDULE_DUE, SCHEDULE_TIMEZONE, Failures, read_progress

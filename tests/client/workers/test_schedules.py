@@ -143,10 +143,29 @@ def test_cancelled_run_is_followed_by_the_next_one(broker, serve, rpc, gate):
     assert hours(gate.received) == [1, 2]
 
 
-def test_purged_schedule_is_repaired(broker, serve, rpc, monkeypatch):
+@on_listing_urls
+def test_purge_keeps_the_next_run(url):
+    worker = Worker(url)
+    worker.handler("jobs", schedule="@yearly")(str)
+    with JobClient(url) as client:
+        with worker:
+            client.send_many("jobs", range(40), delay=86400)
+        client.send_many("jobs", range(40))
+        assert client.purge("jobs") == 80
+        assert [job.message_id for job in client.jobs("jobs")] == [NEXT]
+
+
+def test_purge_keeps_a_run_that_is_due(broker, serve, rpc):
+    serve(str, schedule=3600).stop()
+    broker.clock.advance("1h")
+    assert (rpc.purge("jobs"), rpc.job("jobs", NEXT).state) == (0, "ready")
+
+
+def test_deleted_run_is_sent_again(broker, serve, rpc, monkeypatch):
     monkeypatch.setattr(tracking, "INTERVAL", 0.005)
     serve(str, schedule=3600)
-    assert rpc.purge("jobs") == 1
+    names = [each for each in broker.vhosts["/"].queues if each.startswith("jobs.delay.")]
+    assert sum(map(broker.connect().channel().purge_queue, names)) >= 1
     assert hours([wait_until(lambda: rpc.job("jobs", NEXT)).due]) == [1]
 
 

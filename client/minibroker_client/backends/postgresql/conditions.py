@@ -30,6 +30,10 @@ _SAME_ID = f"""ANY(ARRAY(
     WHERE strpos(fields, new.id_field) > 0))"""
 _ROW = "SELECT FROM {schema}.messages WHERE id ="
 _RUN = "id = new.run AND token = new.lease"
+_FIRST_DEATH = "x-first-death-queue"
+_IS_FAILED = f"""queue = $dead AND (strpos(fields, '{_FIRST_DEATH}') = 0
+    OR strpos(fields, $own_death) > 0 OR strpos(fields, $retry) > 0)"""
+"""The condition for a failed job, but not for another queue's dead letter in the same queue."""
 _CHECKS = {
     # The lock keeps a worker from starting the duplicate before the caller's changes are committed.
     "waiting": ("false", f"NOT EXISTS ({_ROW} {_SAME_ID} AND {is_in(WAITING)} FOR SHARE)"),
@@ -98,7 +102,7 @@ ON CONFLICT (id) DO UPDATE SET queue = '' RETURNING 1"""
     def clauses(self, precondition: str) -> str:
         """Return the `WITH` clauses that store the messages, unless `precondition` is false."""
         ended, check = _CHECKS[self.kind]
-        replaced = "$results, $dead" if self.locks else "$results"
+        is_replaced = f"(queue = $results OR {_IS_FAILED})" if self.locks else "queue = $results"
         # A worker must not wait for a transaction that is replacing the same result.
         lock = "" if self.locks else "FOR UPDATE SKIP LOCKED"
         is_accepted = "number IN (SELECT number FROM accepted)"
@@ -113,13 +117,15 @@ accepted AS MATERIALIZED (SELECT * FROM new WHERE {check}),
 replaced AS (
     DELETE FROM {{schema}}.messages WHERE id = ANY(ARRAY(
         SELECT id FROM accepted AS new, LATERAL (SELECT id FROM {{schema}}.messages
-            WHERE id = {_SAME_ID} AND queue IN ({replaced}) OFFSET 0 {lock}) AS same))),
+            WHERE id = {_SAME_ID} AND {is_replaced} OFFSET 0 {lock}) AS same))),
 inserted AS ({statements.insert("$rows", "$bodies", "$channel", is_accepted)})"""
 
     def values(self, max_priorities: Mapping[str, int], channel: str) -> dict[str, Parameter]:
         """Return the parameters of `clauses`."""
         rows, bodies = statements.encode_rows(self.batch, max_priorities, self.members)
-        return queue_values(self.work_queue) | {"rows": rows, "bodies": bodies, "channel": channel}
+        death = header_text(_FIRST_DEATH, self.work_queue)
+        values = {"rows": rows, "bodies": bodies, "channel": channel, "own_death": death}
+        return queue_values(self.work_queue) | values
 
 
 def split_conditional(batch: Sequence[Outgoing]) -> Iterator[ConditionalPut | list[Outgoing]]:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from functools import partial
 
 from ....errors import PreconditionFailed
-from ....jobs.requests import JobState
+from ....jobs.names import SCHEDULE_ID
+from ....model.exchanges import DelayedExchange
 from ....model.jobs import JobQueue
-from ....model.queues import Entry, Queue, QuorumQueue
-from ....model.queues.restrictions import check_purge
+from ....model.queues import Entry
 from ..move import Move
 from ..targets import to_work_queue
 
@@ -24,6 +23,15 @@ def remove_entry(entry: Entry) -> bool:
     return deletion.moved.count > 0
 
 
+def cancel_timed(timer: DelayedExchange, arrival: int) -> bool:
+    """Delete a delayed job. Return `False` if it is gone, or is a schedule's next run."""
+    message = timer.schedule.get(arrival)
+    if message is None or message.properties.message_id == SCHEDULE_ID:
+        return False
+    timer.cancel(message, arrival)
+    return True
+
+
 def retry_entry(parts: JobQueue, entry: Entry, description: str) -> bool:
     """Move a failed job to its work queue. Return whether it was still among the failed ones.
 
@@ -34,27 +42,3 @@ def retry_entry(parts: JobQueue, entry: Entry, description: str) -> bool:
     if move.moved.left:
         raise PreconditionFailed(f"cannot retry {description}: {', '.join(move.moved.left)}")
     return move.moved.count > 0
-
-
-def purge_jobs(parts: JobQueue, states: Collection[JobState]) -> int:
-    """Delete the jobs in some states, and return their number.
-
-    This is a single step, so no job can escape by changing its state. The work queue comes last,
-    because due jobs would fill the room in it.
-    """
-    count, work = 0, parts.work
-    if "ready" in states and work is not None:
-        check_purge(work)
-    if "delayed" in states:
-        count += sum(each.purge() for each in parts.delays)
-    if "retrying" in states:
-        count += sum(queue.purge() for queue in parts.retry_queues)
-        if isinstance(work, QuorumQueue):
-            count += work.purge_delayed()
-    if "ready" in states and isinstance(work, Queue):
-        count += Queue.purge(work)  # a quorum queue's own method also removes its delayed retries
-    if "done" in states and parts.results is not None:
-        count += parts.results.purge()
-    if "failed" in states and parts.dead is not None:
-        count += parts.dead.purge()
-    return count
