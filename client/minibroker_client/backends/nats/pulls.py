@@ -28,6 +28,8 @@ CONSUMER = "minibroker"
 NAK = b"-NAK"
 BATCH_TIMEOUT = 0.05
 """Seconds to wait for the rest of a batch, if the server does not signal its end."""
+CONSUMER_CATCH_UP_TIMEOUT = 0.1
+"""Seconds that a JetStream consumer may lag behind its stream. `interrupt` never skips it."""
 LATE_MESSAGE_HOLD = 1.0
 """Maximum seconds to hold a late message for the next caller."""
 TRANSIT_ALLOWANCE = 0.1
@@ -187,8 +189,7 @@ class Puller:
 
         A rejection can arrive after `take` has returned the messages of another queue.
         """
-        self._interrupt_count = 0
-        """The number of `interrupt` calls so far."""
+        self._is_interrupted = False
         self._events: set[asyncio.Event] = set()
         """One event for each waiting caller."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -206,20 +207,16 @@ class Puller:
             return set()
         # A pull that waits for withheld messages would stay open after a part of its batch.
         single_queue = len(wanted) == 1 and not wanted[0].limits.may_withhold
-        before = self._interrupt_count
         pulls = await self._pull(wanted, wait if single_queue else 0.0, taken)
         if not taken and (oversized := [each for each in wanted if each.queue in self._oversized]):
             pulls += await self._pull(oversized, 0.0, taken)
         failed = {pull.queue for pull in pulls if pull.failed}
         available = [each._replace(limit=1) for each in wanted if each.queue not in failed]
-        if (
-            available
-            and wait > 0
-            and not (taken or single_queue)
-            and self._interrupt_count == before
-        ):
+        if available and wait > 0 and not (taken or single_queue):
             pulls = await self._pull(available, wait, taken)
             failed |= {pull.queue for pull in pulls if pull.failed}
+        if wait > CONSUMER_CATCH_UP_TIMEOUT:
+            self._is_interrupted = False
         self._hold_surplus(wanted, taken)
         return failed
 
@@ -228,11 +225,13 @@ class Puller:
     ) -> list[Pull]:
         self._wire.ensure_open()
         loop = asyncio.get_running_loop()
+        inbox = await self._idle_inbox()
+        if self._is_interrupted and wait > CONSUMER_CATCH_UP_TIMEOUT:
+            wait = 0.0
         multi_queue = wait > 0 and len(wanted) > 1
         # Reuse open pulls. Otherwise their number would grow with every message.
         old = [pull for each in wanted if multi_queue and (pull := self._open_pull(each.queue))]
         covered = {pull.queue for pull in old}
-        inbox = await self._idle_inbox()
         inbox.taken = taken
         event = asyncio.Event()
         self._events.add(event)
@@ -342,9 +341,10 @@ class Puller:
     async def interrupt(self) -> list[Leased]:
         """Cancel all pulls and return the late messages.
 
-        Waiting callers return with the messages they have received.
+        Waiting callers return with the messages they have received. If there are none, the next
+        caller does not wait.
         """
-        self._interrupt_count += 1
+        self._is_interrupted = True
         await self.cancel_pulls()
         late, self._late = self._late, {}
         return list(late.values())

@@ -23,12 +23,20 @@ class Leasing:
         self._namespace = namespace
         self._missing = missing
         self._retry_at: dict[str, float] = {}
-        self.is_interrupted = False
+        self._is_interrupted = False
+        """Whether `interrupt` was called during the current `receive`."""
+        self._may_block = True
+        """False from an `interrupt` until the current or the next `_block` has returned."""
+
+    def interrupt(self) -> None:
+        """End the current wait, or else the next wait for a new message."""
+        self._is_interrupted, self._may_block = True, False
 
     def receive(
         self, wanted: Sequence[tuple[str, int]], wait: float
     ) -> dict[str, list[LockedMessage]]:
         """Lock messages as `Driver.lease` does, and return them by queue."""
+        self._is_interrupted = False
         end = time.monotonic() + wait
         asked: dict[str, Receiver] = {}
         try:
@@ -69,16 +77,17 @@ class Leasing:
         """Wait until the monotonic time `end`, and return whether a message or a detach arrived."""
         if not receivers:
             time.sleep(min(max(end - time.monotonic(), 0), POLL_INTERVAL))
-        while receivers and not self.is_interrupted and (left := end - time.monotonic()) > 0:
+        while receivers and self._may_block and (left := end - time.monotonic()) > 0:
             readable(receivers, min(left, POLL_INTERVAL))
             # not `any`: poll all, to detect lost links
             if sum(receiver.poll() for receiver in receivers):
                 return True
+        self._may_block = True
         return False
 
     def _wait_for_ready(self, receiver: Receiver, brief: bool) -> None:
         try:
-            receiver.readiness.wait(lambda wait: self.is_interrupted or receiver.poll(wait), brief)
+            receiver.readiness.wait(lambda wait: self._is_interrupted or receiver.poll(wait), brief)
         except QueueGone:  # the next call reports it
             receiver.close()
 

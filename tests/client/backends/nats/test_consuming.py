@@ -10,7 +10,7 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.backends.core.connection import BackendConnection
 from minibroker_client.backends.nats import transport
-from minibroker_client.backends.nats.pulls import CONSUMER
+from minibroker_client.backends.nats.pulls import CONSUMER, Inbox
 from minibroker_client.remote.driver import DriverError
 
 from ....support.waiting import wait_until
@@ -308,3 +308,19 @@ def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
         assert bodies(driver.lease([("q", 1)], 0)) == [b"1"]
     finally:
         client.connection.close()
+
+
+@pytest.mark.parametrize("queues", [["q"], ["q", "other"]])
+def test_an_interrupt_just_before_a_lease_ends_one_wait(driver, monkeypatch, queues) -> None:
+    declare(driver, "other")
+    waits, pull = [], Inbox.pull
+
+    async def pull_at_once(inbox, wanted, wait):
+        waits.append(wait)
+        return await pull(inbox, wanted, 0.0)
+
+    monkeypatch.setattr(Inbox, "pull", pull_at_once)
+    driver.interrupt()
+    for wait in (0, 1, 2):
+        assert driver.lease([(queue, 1) for queue in queues], wait) == []
+    assert [each for each in waits if each] == [2]

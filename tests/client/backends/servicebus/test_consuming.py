@@ -4,6 +4,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from minibroker_client.backends.servicebus import leasing
 from minibroker_client.backends.servicebus.links import readable
 
 from .conftest import LOCK, bodies_of, put
@@ -125,3 +126,17 @@ def test_a_closed_receiver_counts_as_readable_so_that_its_error_surfaces(
     assert receiver.collect() == []
     receiver.close()
     assert readable([receiver], WAIT) == [receiver]
+
+
+def test_an_interrupt_just_before_a_lease_ends_one_wait(driver, monkeypatch) -> None:
+    waits = []
+
+    def put_while_waiting(_receivers, seconds):
+        if not waits:
+            waits.append(seconds)
+            put(driver, b"1")
+
+    monkeypatch.setattr(leasing, "readable", put_while_waiting)
+    driver.interrupt()
+    assert driver.lease([("q", 1)], WAIT) == []
+    assert bodies_of(driver.lease([("q", 1)], WAIT)) == [b"1"]
