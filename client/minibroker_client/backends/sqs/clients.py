@@ -41,7 +41,7 @@ class Clients:
         self.requests = Requests(self._errors)
         predefined = address.options.get("predefined_queues") or {}
         known = client_settings(predefined)
-        self.endpoint = _endpoint(address)
+        self.endpoint = endpoint_of(address)
         verify, own_certificate = _boto_tls_options(address)
         self._connect_timeout = address.connect_timeout or REQUEST_TIMEOUT
         self._topology_queue = queue_name(f"{TOPOLOGY_QUEUES}-0", prefix)
@@ -123,12 +123,18 @@ def _boto_tls_options(address: Address) -> tuple[str | bool | None, Any]:
     return verify, (own, key) if own and key else own
 
 
-def _endpoint(address: Address) -> str | None:
+def endpoint_of(address: Address) -> str | None:
+    """Return the endpoint for a URL with a host. An AWS host uses TLS by default."""
     if not address.hostname:
         return None
-    secure = "https" if address.ssl else "http"
+    is_aws = _match_aws_host(address.hostname) and address.port in {None, 443}
+    secure = "https" if address.ssl or is_aws else "http"
     port = f":{address.port}" if address.port else ""
     return f"{secure}://{address.hostname}{port}"
+
+
+def _match_aws_host(host: str) -> re.Match[str] | None:
+    return AWS_HOST.fullmatch(host.lower().removesuffix("."))
 
 
 class Contents(IntEnum):
@@ -157,7 +163,7 @@ def region_of_host(
         list_queues: Returns the URLs of a region's queues that have the client's prefix.
         topology_queue: The SQS name of the first queue that stores declarations.
     """
-    if found := AWS_HOST.fullmatch(host.lower().removesuffix(".")):
+    if found := _match_aws_host(host):
         return found[1] or found[2] or FORMER_REGION
     if configured is None or configured == FORMER_REGION:
         return FORMER_REGION

@@ -11,6 +11,7 @@ import pytest
 
 from minibroker_client import Connection
 from minibroker_client.backends.sqs import SQSDriver, transport
+from minibroker_client.backends.sqs.clients import endpoint_of
 from minibroker_client.backends.sqs.sqs_driver import MAX_VISIBILITY_TIMEOUT
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.settings.parameters import Parameters
@@ -36,6 +37,19 @@ def test_a_host_selects_a_custom_endpoint(port: str, endpoint: str) -> None:
     driver = SQSDriver(Parameters().with_url(url).address({"region": "eu-west-3", "create": False}))
     assert driver.client.meta.endpoint_url == f"http://{endpoint}"
     driver.close()
+
+
+@pytest.mark.parametrize(
+    ("host", "scheme"),
+    [
+        ("sqs.eu-west-3.amazonaws.com", "https"),
+        ("vpce-1-a.sqs.eu-west-3.vpce.amazonaws.com:443", "https"),
+        ("sqs.eu-west-3.amazonaws.com:80", "http"),
+        ("sqs.eu-west-3.localhost", "http"),
+    ],
+)
+def test_an_aws_host_has_tls_unless_the_url_names_another_port(host: str, scheme: str) -> None:
+    assert endpoint_of(Parameters().with_url(f"sqs://{host}").address({})) == f"{scheme}://{host}"
 
 
 def test_without_a_host_the_regions_amazon_endpoint_is_used(address: Address) -> None:
