@@ -10,12 +10,6 @@ from .core.scan import SupportsSizeRange
 from .core.transport_connection import SupportsJobRequests
 from .kombu.peers import SupportsPeers
 
-REPLACEMENTS = {
-    "know": "rename it to `register_queue`",
-    "facts": "rename it to `topology`",
-    "counted_per_ms": "set `Features.counted_per_ms` instead",
-    "size_is_expensive": "set `Features.size_is_expensive` instead",
-}
 OPTIONAL_INTERFACES = (
     interface.AckWriter,
     interface.HidesQueues,
@@ -33,18 +27,6 @@ OPTIONAL_INTERFACES = (
     SupportsProvisioning,
     SupportsSizeRange,
 )
-
-
-def check_names(driver: object) -> None:
-    """Raise `TypeError` if a driver or its class has a member that has been replaced."""
-    problems = [
-        f"`{name}` is no longer used: {advice}"
-        for name, advice in REPLACEMENTS.items()
-        if hasattr(driver, name)
-    ]
-    if problems:
-        kind = driver if isinstance(driver, type) else type(driver)
-        raise TypeError(f"cannot use the driver {kind.__qualname__}: {'; '.join(problems)}")
 
 
 def check_forwarding(driver: object) -> None:

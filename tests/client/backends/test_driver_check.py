@@ -10,16 +10,6 @@ from minibroker_client.remote import RemoteTransport
 
 from .fake import FEATURES, FakeBackend, FakeDriver
 
-REPLACED = pytest.mark.parametrize(
-    ("name", "replacement"),
-    [
-        ("know", "register_queue"),
-        ("facts", "topology"),
-        ("counted_per_ms", "Features.counted_per_ms"),
-        ("size_is_expensive", "Features.size_is_expensive"),
-    ],
-)
-
 
 class Wrapper:
     def __init__(self, inner):
@@ -43,28 +33,13 @@ def connect(monkeypatch):
     return connect
 
 
-@REPLACED
-def test_a_class_with_a_replaced_member_fails_when_the_transport_is_created(name, replacement):
-    with pytest.raises(TypeError, match=f"driver Old: `{name}`.*`{replacement}`"):
-        RemoteTransport(type("Old", (FakeDriver,), {name: 0}), FEATURES)
-
-
-@REPLACED
-@pytest.mark.parametrize("wrap", [lambda driver: driver, Wrapper])
-def test_an_instance_with_a_replaced_member_fails_to_connect(connect, wrap, name, replacement):
-    driver = FakeDriver(FakeBackend())
-    setattr(driver, name, 0)
-    with pytest.raises(TypeError, match=f"`{name}`.*`{replacement}`"):
-        connect(wrap(driver))
-    assert driver.pop_calls("close")
-
-
 @pytest.mark.parametrize("name", ["registry", "peers", "missing_queues", "interrupt"])
 def test_a_wrapper_must_define_the_optional_members(connect, name):
     driver = FakeDriver(FakeBackend())
     setattr(driver, name, object())
     with pytest.raises(TypeError, match=f"Define `{name}` on the driver itself"):
         connect(Wrapper(driver))
+    assert driver.pop_calls("close")
 
 
 def test_a_wrapper_may_forward_the_required_members(connect):
