@@ -26,8 +26,8 @@ from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
 from ..refs import Ref
 from .jobs import run_request
-from .jobs.scanning import Steps
 from .jobs.purging import purge_up_to
+from .jobs.scanning import Steps
 from .jobs.selected import change_job
 from .move import Move
 from .peek import PageReader, delayed_messages, find_message, parse_mark, queue_messages
