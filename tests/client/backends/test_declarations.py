@@ -351,10 +351,12 @@ def test_a_topology_without_a_version_is_loaded_each_time(
     assert client.driver.pop_calls("load") == [("load",), ("load",)]
 
 
-def test_a_publisher_refreshes_periodically_if_put_reports_no_version(
-    open_client: OpenClient, clock: Clock
+@pytest.mark.parametrize(("is_billed", "late"), [(False, [b"2", b"3"]), (True, [b"3"])])
+def test_a_publisher_checks_for_new_bindings_each_time_unless_that_is_billed(
+    open_client: OpenClient, clock: Clock, is_billed: bool, late: list[bytes]
 ) -> None:
-    other, client = open_client(PERIODIC_REFRESH), open_client(PERIODIC_REFRESH)
+    features = replace(PERIODIC_REFRESH, billed_polling=is_billed)
+    other, client = open_client(features), open_client(features)
     client.driver.returns_version = other.driver.returns_version = False
     other.channel.call(ExchangeDeclare("e", "fanout"))
     other.channel.call(QueueDeclare("q"))
@@ -367,7 +369,7 @@ def test_a_publisher_refreshes_periodically_if_put_reports_no_version(
     clock.seconds += 5
     client.channel.publish("e", "", b"3", record)
     assert client.driver.backend.bodies("q") == [b"1", b"2", b"3"]
-    assert client.driver.backend.bodies("late") == [b"3"]
+    assert client.driver.backend.bodies("late") == late
 
 
 def test_looking_up_routes_has_no_side_effects(client: FakeClient) -> None:

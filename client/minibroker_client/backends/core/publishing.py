@@ -59,6 +59,7 @@ class PublishingChannel(MemoryChannel):
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
         self._misses_deletions = not features.reports_deleted_queues
+        self._checks_bindings = self._polls_topology and not features.billed_polling
         self._timed_calls = timed_calls
         self._last_timed = LastTimedPublish()
 
@@ -126,7 +127,7 @@ class PublishingChannel(MemoryChannel):
         """Refresh the topology if it is stale or has no route, and return any foreign queues."""
         if self.backend.lifetime.is_check_due():
             self.call_model("basic.publish", self.backend.lifetime.remove_abandoned_queues)
-        if (must_check := self._must_check_queues(mandatory)) or self._polls_topology:
+        if (must_check := self._must_refresh(exchange, mandatory)) or self._polls_topology:
             self.call_model("basic.publish", self.backend.topology.refresh, must_check)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
@@ -142,10 +143,14 @@ class PublishingChannel(MemoryChannel):
             return [key] if self.inner._confirm_mode and not is_explicit(mandatory) else names
         return names
 
-    def _must_check_queues(self, mandatory: bool) -> bool:
-        """Return whether a batch begins with a message that a deleted queue would drop silently."""
-        puts = self.backend.writes.puts
-        return self._misses_deletions and mandatory and not (puts or self.inner.closed)
+    def _must_refresh(self, exchange: str, mandatory: bool) -> bool:
+        """Return whether a batch begins with a message that a stale topology could lose.
+
+        Its queue may have been deleted, or its exchange may have a new binding.
+        """
+        if (mandatory and self._misses_deletions) or (exchange and self._checks_bindings):
+            return not (self.backend.writes.puts or self.inner.closed)
+        return False
 
     def _may_be_forbidden(self, queue: str) -> bool:
         """Return whether the backend may have hidden a queue because access to it is denied."""
@@ -210,7 +215,7 @@ class PublishingChannel(MemoryChannel):
             needs_backend = (
                 len(backend.writes.puts) >= self._batch
                 or (self._polls_topology and backend.topology.is_stale())
-                or self._must_check_queues(mandatory)
+                or self._must_refresh(exchange, mandatory)
                 or backend.lifetime.is_check_due()
                 or (backend.kombu.is_active and bool(exchange))
                 or not backend.topology.routes(Message(exchange, key, properties, body))
