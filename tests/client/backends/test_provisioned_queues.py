@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from minibroker_client import Connection, JobClient, Worker
-from minibroker_client.exceptions import NotSupported
+from minibroker_client import Connection, Exchange, JobClient, Queue, Worker
+from minibroker_client.exceptions import NotSupported, PreconditionFailed
 
 from ...support.servers.kinds import create_server
 from ...support.servers.shared import shared_server
@@ -54,8 +54,17 @@ def test_a_worker_replies_to_a_queue_that_its_process_has_not_declared(account, 
 def test_an_unroutable_publish_without_confirms_logs_a_warning(account, caplog, exchange):
     url, options = account
     with Connection(url, transport_options={**options, "confirm_publish": False}) as connection:
+        Queue("jobs", Exchange("amq.direct"), "known")(connection.default_channel).declare()
         connection.Producer().publish("job", exchange=exchange, routing_key="unknown")
     assert "with routing key 'unknown': no queue matches" in caplog.text
+
+
+def test_a_publish_fails_if_its_process_has_bound_nothing_to_the_exchange(account):
+    url, options = account
+    with Connection(url, transport_options=options) as connection:
+        producer = connection.Producer(exchange=Exchange("events", type="topic"))
+        with pytest.raises(PreconditionFailed, match="exchange 'events' has no bindings.*declare"):
+            producer.publish("job", routing_key="order.paid")
 
 
 def test_a_worker_whose_queue_is_missing_is_not_healthy(account, caplog):
