@@ -16,7 +16,7 @@ from .checks import Check
 from .settings import KINDS, QueueKind
 
 type PolicyPrecedence = Literal["", "ignored", "argument wins", "policy wins", "lower wins"]
-type BackendSupport = Literal["supported", "ignored", "rejected"]
+type BackendSupport = Literal["supported", "rejected"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class Argument:
     """Overrides of `profile_flag` for individual queue types."""
     on_backends: BackendSupport = "rejected"
     """How the client treats a queue argument on Redis, SQS and the other backends: as a broker
-    does, without effect and with a warning, or by raising `NotSupported`.
+    does, or by raising `NotSupported`.
     """
 
     def is_supported_by(self, kind: QueueKind, profile: Profile) -> bool:
@@ -151,8 +151,7 @@ QUEUE_ARGUMENTS = {
         Argument("x-consumer-timeout", QUORUM,
                  "how long a delivery may stay unacked, in milliseconds; applies to every queue "
                  "type up to 4.2; ignored in 3.10",
-                 checks.check_not_negative, "lower wins", profile_flag="consumer_timeout_cancels",
-                 on_backends="ignored"),
+                 checks.check_not_negative, "lower wins", profile_flag="consumer_timeout_cancels"),
         Argument("x-consumer-disconnected-timeout", QUORUM,
                  "validated and compared; no effect on a single node; ignored before 4.3",
                  checks.check_not_negative, "ignored", profile_flag="consumer_timeout_cancels",
@@ -161,15 +160,15 @@ QUEUE_ARGUMENTS = {
                  "which requeued messages are delayed: `all`, `failed` or `returned`; any other "
                  "string disables delays; ignored before 4.3",
                  checks.check_string, "policy wins", in_operator_policies=True,
-                 profile_flag="delayed_retry", on_backends="ignored"),
+                 profile_flag="delayed_retry"),
         Argument("x-delayed-retry-min", QUORUM,
                  "the first retry delay, in milliseconds; without it, retries are not delayed",
                  checks.check_not_negative, "lower wins", in_operator_policies=True,
-                 profile_flag="delayed_retry", on_backends="ignored"),
+                 profile_flag="delayed_retry"),
         Argument("x-delayed-retry-max", QUORUM,
                  "the maximum retry delay, in milliseconds; defaults to the minimum",
                  checks.check_not_negative, "lower wins", in_operator_policies=True,
-                 profile_flag="delayed_retry", on_backends="ignored"),
+                 profile_flag="delayed_retry"),
         Argument("x-name-prefix", (),
                  "the prefix of a server-named queue; a MiniBroker extension, available from the "
                  "4.2 profile on",

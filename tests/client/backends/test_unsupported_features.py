@@ -30,9 +30,12 @@ NONE = Features(priority=False, delivery_count=False)
 
 @pytest.mark.parametrize(
     "argument",
-    ["x-max-length", "x-max-length-bytes", "x-overflow", "x-single-active-consumer"],
-)
-def test_features_that_need_a_central_broker_are_rejected_on_every_backend(argument: str) -> None:
+    [
+        "x-max-length", "x-max-length-bytes", "x-overflow", "x-single-active-consumer",
+        "x-consumer-timeout", "x-delayed-retry-type", "x-delayed-retry-min", "x-delayed-retry-max",
+    ],
+)  # fmt: skip
+def test_an_argument_that_no_backend_enforces_is_rejected(argument: str) -> None:
     text = check_queue(QueueDeclare("jobs", arguments={argument: 1}), ALL)
     assert text is not None
     assert text.startswith(f"queue 'jobs': {argument} is not supported on this backend")
@@ -43,11 +46,18 @@ def test_a_new_argument_is_rejected_until_it_declares_support(monkeypatch) -> No
     assert "x-new is not supported" in check_queue(QueueDeclare("q", arguments={"x-new": 1}), ALL)
 
 
-@pytest.mark.parametrize("argument", ["x-consumer-timeout", "x-delayed-retry-min"])
-def test_an_ignored_argument_logs_one_warning(client: FakeClient, argument: str, caplog) -> None:
-    for name in ("first", "second"):
-        client.channel.call(QueueDeclare(name, arguments={argument: 1000}))
-    assert caplog.messages == [f"the queue argument {argument} has no effect on a backend"]
+def test_a_stored_queue_with_a_rejected_argument_can_be_declared_without_it(
+    open_client: OpenClient, monkeypatch
+) -> None:
+    plain = {"x-queue-type": "quorum"}
+    stored = {**plain, "x-consumer-timeout": 1000, "x-delayed-retry-min": 1000}
+    with monkeypatch.context() as patch:
+        patch.setattr("minibroker_client.backends.core.channel.check_queue", lambda *_: None)
+        earlier = open_client()
+        earlier.channel.call(QueueDeclare("q", durable=True, arguments=stored))
+        earlier.publish("q")
+    found = open_client().channel.call(QueueDeclare("q", durable=True, arguments=plain))
+    assert found.message_count == 1
 
 
 def test_a_stream_is_rejected_and_a_quorum_queue_is_not() -> None:

@@ -25,7 +25,7 @@ from .deadlines import TimedCalls
 from .publishing import PublishingChannel
 from .queue import BackendQueue
 from .stored_queue import BackendEntry
-from .unsupported import arguments_with, check_consumer, check_levels, check_queue, check_temporary
+from .unsupported import check_consumer, check_levels, check_queue, check_temporary
 
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
@@ -104,10 +104,6 @@ class BackendChannel(PublishingChannel):
             reason = check_temporary(shared, lifetime.is_supported)
         self._raise_if_unsupported(reason)
         answer = super().call(shared)
-        for argument in arguments_with("ignored", method):
-            self.backend.calls.warn_once(
-                f"the queue argument {argument} has no effect on a backend"
-            )
         with self.backend.lock:
             queue = self.backend.vhost.queues.get(answer.queue)
             if isinstance(queue, BackendQueue):

@@ -21,7 +21,7 @@ from ...transport.base import UnknownCount
 from .dead_letters import PendingDeadLetter, with_cc_keys
 from .priority_levels import level_names
 from .stored_queue import BackendEntry, StoredQueue
-from .unsupported import check_own_ttl
+from .unsupported import check_bcc, check_own_ttl
 from .write_batch import WriteBatch
 
 MAX_PREFETCH_COUNT = 500
@@ -118,6 +118,8 @@ class BackendQueue(StoredQueue):
 
     def push(self, message: Message) -> bool:
         """Add a message to the pending puts. A rejection is only detected when they are flushed."""
+        if message.extra_keys and (reason := check_bcc(self.name, self.settings, message)):
+            raise PreconditionFailed(reason)
         outgoing = self.outgoing(message, self.writes.delay)
         if outgoing.expires is not None and not self._is_for_worker(message):
             self._require_expiry()

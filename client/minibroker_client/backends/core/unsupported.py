@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from minibroker.model.arguments import QueueSettings
-from minibroker.model.arguments.table import QUEUE_ARGUMENTS, BackendSupport
+from minibroker.model.arguments.table import QUEUE_ARGUMENTS
+from minibroker.model.message import Message, parse_cc_bcc
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
@@ -14,20 +15,15 @@ from ...remote.driver import Driver, Features, SupportsExpiry
 from .priority_levels import MAX_PRIORITY, level_names
 
 
-def arguments_with(support: BackendSupport, method: QueueDeclare) -> list[str]:
-    """Return the arguments of a declaration that have the given support on backends."""
-    known = [QUEUE_ARGUMENTS[name] for name in method.arguments if name in QUEUE_ARGUMENTS]
-    return [each.name for each in known if each.on_backends == support]
-
-
 def check_queue(method: QueueDeclare, features: Features) -> str | None:
     """Return the reason why a queue declaration is not supported, or `None` if it is."""
     name, arguments = method.queue, method.arguments
-    if rejected := arguments_with("rejected", method):
-        return (
-            f"queue {name!r}: {rejected[0]} is not supported on this backend: enforcing it "
-            "requires a central broker"
-        )
+    for argument in arguments:
+        if argument in QUEUE_ARGUMENTS and QUEUE_ARGUMENTS[argument].on_backends == "rejected":
+            return (
+                f"queue {name!r}: {argument} is not supported on this backend: remove it, or use a "
+                "broker"
+            )
     if arguments.get("x-queue-type") == "stream":
         return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
     highest = arguments.get("x-max-priority")
@@ -91,6 +87,18 @@ def check_own_ttl(queue: str, settings: QueueSettings, driver: Driver) -> str | 
     return (
         f"this backend cannot dead-letter a message from queue {queue!r} when its expiration "
         "ends: delay it with JobClient.send(delay=), or give the queue a message_ttl"
+    )
+
+
+def check_bcc(queue: str, settings: QueueSettings, message: Message) -> str | None:
+    """Return an error message if a dead letter would need `BCC` keys, which are not stored."""
+    if settings.dead_letter_exchange is None or settings.dead_letter_routing_key is not None:
+        return None
+    if set(message.extra_keys) <= set(parse_cc_bcc(message.headers)[0]):
+        return None
+    return (
+        f"this backend cannot route a dead letter from queue {queue!r} with its BCC keys: use the "
+        "header CC, or give the queue a dead_letter_routing_key"
     )
 
 
