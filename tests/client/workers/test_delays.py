@@ -81,7 +81,7 @@ def test_handler_can_send_itself_a_message_with_its_own_headers(broker, rpc):
 
 
 def test_high_priority_does_not_hold_up_an_earlier_message(broker, rpc):
-    rpc.send("jobs", "low", delay=8)
+    rpc.send(Queue("jobs", max_priority=9), "low", delay=8)
     broker.clock.advance(7)
     rpc.send("jobs", "high", delay=8, priority=9)
     broker.clock.advance(1)

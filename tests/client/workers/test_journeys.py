@@ -77,7 +77,7 @@ def test_a_delayed_job_is_not_a_dead_letter(priority):
     with Broker(clock=clock, history=100) as broker:
         api = ApiClient(serve_api(broker, port=0).url)
         channel = broker.connect().channel()
-        channel.declare_queue("jobs", durable=True)
+        channel.declare_queue("jobs", durable=True, arguments={"x-max-priority": 5})
         with JobClient(broker) as client:
             client.send("jobs", "good", delay=10, priority=priority)
         for seconds, outcome in (0, "delayed"), (2, "delayed"), (9, "ready"):

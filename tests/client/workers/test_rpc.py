@@ -269,7 +269,7 @@ def test_unexpected_subclass_stays_a_remote_error(broker, serve, flavour):
     [("zlib", None, ["gzip", "gzip"]), (None, "lz4", ["", "lz4"]), (None, None, ["", ""])],
 )
 def test_requests_and_replies_are_compressed(broker, serve, rpc, for_call, for_handler, codecs):
-    serve(lambda body: body, compression=for_handler)
+    serve(lambda body: body, Queue("jobs", max_priority=5), compression=for_handler)
     assert rpc.call("jobs", [0] * 99, compression=for_call, priority=5) == [0] * 99
     request, reply = broker.published()
     used = [(each.properties.headers or {}).get("compression", "") for each in (request, reply)]

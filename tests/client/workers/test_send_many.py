@@ -52,7 +52,7 @@ def states(error):
 @pytest.mark.parametrize("count", [0, 1, BATCH, 2 * BATCH + 1])
 @pytest.mark.parametrize("delay", [None, 3])
 def test_jobs_arrive_in_order_with_their_options(broker, rpc, channel, count, delay):
-    channel.declare_queue("jobs", durable=True)
+    channel.declare_queue("jobs", durable=True, arguments={"x-max-priority": 2})
     options = {"headers": {"tenant": "a"}, "serializer": "msgpack", "compression": "zlib"}
     ids = rpc.send_many("jobs", iter(range(count)), delay=delay, priority=2, **options)
     assert len(broker.messages("jobs")) == (0 if delay else count)
@@ -118,6 +118,19 @@ def test_other_tasks_run_between_batches_and_can_cancel(is_async):
     with Broker() as broker:
         asyncio.run(main())
         assert bodies(broker) == list(range(2 * BATCH))
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit, asyncio.CancelledError])
+def test_interrupt_has_the_report_as_its_cause(broker, interrupt):
+    def generate():
+        yield from range(BATCH + 1)
+        raise interrupt
+
+    with JobClient(broker.url) as rpc, pytest.raises(interrupt) as caught:
+        rpc.send_many("jobs", generate(), message_id=str)
+    report = caught.value.__cause__
+    assert report.confirmed == list(map(str, bodies(broker))) == list(map(str, range(BATCH)))
+    assert [job.body for job in report.unconfirmed] == [BATCH]
 
 
 def test_deleted_queue_is_declared_again(broker, rpc):

@@ -26,17 +26,13 @@ DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
 """The arguments of a delay queue that loses nothing, and that an operator can inspect."""
 
 
-async def declare_work_queue(
-    pool: Channels, name: str, definition: Queue | None
-) -> dict[str, Any] | None:
-    """Declare a queue from its definition. Without one, accept any existing queue of that name.
-
-    Returns the queue's arguments and unusual flags, or `None` if the broker has not confirmed them.
-    """
+async def declare_work_queue(pool: Channels, name: str, definition: Queue | None) -> None:
+    """Declare a queue from its definition. Without one, accept any existing queue of that name."""
     if definition is None:
-        return None if await ensure_queue(pool, name, {}) is None else {}
+        await ensure_queue(pool, name, {})
+        return
     if definition.no_declare:
-        return None
+        return
     try:
         await _declare_with_bindings(pool, definition, {})
     except PreconditionFailed as error:
@@ -48,9 +44,6 @@ async def declare_work_queue(
             raise
         # It is another handler's dead-letter queue.
         await _declare_with_bindings(pool, definition, NO_DELIVERY_LIMIT)
-    usual = {"durable": True, "exclusive": False, "auto_delete": False}
-    flags = {name: not value for name, value in usual.items() if getattr(definition, name) != value}
-    return (definition._arguments() or {}) | flags
 
 
 async def ensure_queue(pool: Channels, name: str, arguments: dict[str, Any]) -> Declared | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Self
 
@@ -71,8 +71,9 @@ class BulkSend:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
+        rest = [job for job in self._jobs if job.state != "confirmed"]
         self.confirmed += [job.message_id for job in self._jobs if job.state == "confirmed"]
-        self._jobs = [job for job in self._jobs if job.state != "confirmed"]
+        self._jobs = rest  # no interrupt can separate these two changes
         self._size = sum(job.size for job in self._jobs)
         try:
             yield
@@ -108,18 +109,19 @@ class BulkSend:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if error is not None and (
-            self._in_transaction
-            or (isinstance(error, NotSupported) and self._outgoing.is_unique and not self.confirmed)
-            or not isinstance(error, Exception)
-            or raised_by_signal_handler(error)
-        ):
+        checks_queue = self._outgoing.is_unique or self._outgoing.priority
+        is_unsupported = isinstance(error, NotSupported) and checks_queue and not self.confirmed
+        if error is not None and (self._in_transaction or is_unsupported):
             return
-        if errors := [each for each in (self._read_error, error) if isinstance(each, Exception)]:
+        if error is not None and _is_interrupt(error):
+            for job in self._jobs:  # the client's thread may still be starting to send them
+                job.state = "unknown" if job.state == "unsent" else job.state
+            error.__cause__ = error.__cause__ or self._report([error])
+        elif errors := [each for each in (self._read_error, error) if isinstance(each, Exception)]:
             cause = errors[0] if len(errors) == 1 else ExceptionGroup("send_many failed", errors)
             raise self._report(errors) from cause
 
-    def _report(self, errors: list[Exception]) -> SendManyError:
+    def _report(self, errors: Sequence[BaseException]) -> SendManyError:
         confirmed, unconfirmed = self.confirmed, []
         for index, job in enumerate(self._jobs, len(confirmed)):
             if job.state == "confirmed":
@@ -134,6 +136,10 @@ class BulkSend:
             confirmed,
             unconfirmed,
         )
+
+
+def _is_interrupt(error: BaseException) -> bool:
+    return not isinstance(error, Exception) or raised_by_signal_handler(error)
 
 
 def _checked_id(message_id: object) -> str:

@@ -21,6 +21,7 @@ from ..common import GRACE
 from ..failures import typical_of_stop
 from ..sessions import Session, Sessions
 from ..subscriptions import Consumers, Subscription
+from .priorities import check_priorities
 from .requests import closed_error
 
 REPLY_PREFETCH = 100
@@ -60,6 +61,7 @@ class Calls:
         self._stores_requests: dict[str, bool] = {}
         """Whether each request queue has survived the latest outage with its messages."""
         self._checking = asyncio.Lock()
+        self._with_priorities: set[str] = set()
         self._replies = Subscription(
             "the RPC reply queue", self._declare, self._on_reply, REPLY_PREFETCH,
             on_started=self._wake_all,
@@ -121,12 +123,15 @@ class Calls:
         """Publish a request, and return whether its queue has it."""
         generation, now = self._generation, asyncio.get_running_loop().time()
         try:
+            if call.options["priority"] and call.queue not in self._with_priorities:
+                await check_priorities(session, call.queue, None)
+                self._with_priorities.add(call.queue)
             await session.send(
                 call.queue, call.body, reply_to=self._reply_queue, correlation_id=call.id,
                 message_id=call.id, expiration=None if deadline is None else max(deadline - now, 0),
                 timestamp=int(time.time()), **call.options,
             )  # fmt: skip
-        except MessageReturned:
+        except MessageReturned, NotFound:
             call.status = "the queue does not exist"
             return False
         except CONNECTION_ERRORS as error:

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 
 from minibroker.jobs.requests import STATES, JobRequest
 
+from ...exceptions import NotFound
 from ...queue import Queue
-from ..common import logger
 from ..dialects.declarations import declare_work_queue
 from ..outgoing import OutgoingJob
+from .priorities import check_priorities, no_priorities
 from .requests import RequestSession
 
 if TYPE_CHECKING:
@@ -23,9 +24,7 @@ class DeclaredQueues:
         self.targets: dict[str, tuple[Queue | None, Target]] = {}
         """The PostgreSQL queues for `transaction=`, each with the definition that it was given."""
         self._latest: dict[str, tuple[RequestSession, Queue | None]] = {}
-        self._arguments: dict[str, dict[str, object] | None] = {}
-        """The arguments that the broker has accepted, or `None` if the queue may have others."""
-        self._checked: set[str] = set()
+        self._with_priorities: set[str] = set()
         self._indexed: dict[str, RequestSession] = {}
 
     def is_outdated(self, outgoing: OutgoingJob, session: RequestSession) -> bool:
@@ -36,7 +35,9 @@ class DeclaredQueues:
     async def declare(self, outgoing: OutgoingJob, session: RequestSession) -> None:
         """Declare the queue of a send."""
         queue, definition = outgoing.queue, outgoing.definition
-        self._arguments[queue] = await declare_work_queue(session.pool, queue, definition)
+        self._with_priorities.discard(queue)  # it may have been deleted
+        await self.check_priority(outgoing, session)
+        await declare_work_queue(session.pool, queue, definition)
         self._latest[queue] = session, definition
 
     async def prepare_unique(self, outgoing: OutgoingJob, session: RequestSession) -> None:
@@ -47,19 +48,15 @@ class DeclaredQueues:
             self._indexed[outgoing.queue] = session
 
     def has_unchecked_priority(self, outgoing: OutgoingJob) -> bool:
-        """Return whether this is the first send with a priority to a queue of known arguments."""
-        if not outgoing.priority or outgoing.queue in self._checked:
-            return False
-        return self._arguments.get(outgoing.queue) is not None
+        """Return whether a send has a priority, and its queue has not accepted one yet."""
+        return outgoing.priority > 0 and outgoing.queue not in self._with_priorities
 
     async def check_priority(self, outgoing: OutgoingJob, session: RequestSession) -> None:
-        """Log a warning if a send's priority is known to have no effect, once for each queue."""
+        """Raise `NotSupported` if a send's queue would ignore its priority."""
         if not self.has_unchecked_priority(outgoing):
             return
-        self._checked.add(queue := outgoing.queue)
-        if await session.dialect.ignores_priorities(queue, self._arguments[queue] or {}):
-            logger.warning(
-                "priority=%d has no effect, because queue %r is declared without priorities. Pass "
-                "Queue(%r, max_priority=9) to the handler and to `send`, when the queue is created",
-                outgoing.priority, queue, queue,
-            )  # fmt: skip
+        try:
+            await check_priorities(session, outgoing.queue, outgoing.definition)
+        except NotFound:
+            raise no_priorities(outgoing.queue, "would be created without priorities") from None
+        self._with_priorities.add(outgoing.queue)

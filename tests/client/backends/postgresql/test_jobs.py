@@ -136,7 +136,7 @@ def test_loop_over_failed_jobs_retries_each_once(client, channel, monkeypatch):
 
 def test_retried_job_gets_the_priority_and_ttl_of_its_queue(client, address):
     client.send(Queue("jobs", max_priority=3, message_ttl=60), "first")
-    client.send("jobs.dead", "failed", priority=9, message_id="a")
+    client.send(Queue("jobs.dead", max_priority=9), "failed", priority=9, message_id="a")
     assert client.retry("jobs", "a")
     assert run(address, "SELECT priority, expires > 0 FROM {schema}.messages ORDER BY id") == [
         (0, True), (3, True),
