@@ -38,6 +38,7 @@ from .vhost import VHost
 if TYPE_CHECKING:
     from threading import Condition
 
+    from ..jobs.requests import JobRequest
     from .overdue import OverdueMessages
 
 
@@ -98,6 +99,8 @@ class BrokerModel:
 
         self.stands_in_for_rabbitmq = False
         """Whether this is a test broker, on which delays and timeouts must work as on RabbitMQ."""
+        self.on_job_request: Callable[[str, JobRequest], None] = lambda _vhost, _request: None
+        """Notifies a test broker of a job request. The lock is held."""
 
         self.floating_tag: FloatingTag | None = None
         """Set if the broker replaces an image that may be newer than its profile."""

@@ -88,8 +88,9 @@ class TestBroker(Broker, VHostInspector):
         strict: Reject exchange types that require a RabbitMQ plugin not listed in `plugins`.
         plugins: The plugins enabled on your RabbitMQ, such as
             `"rabbitmq_delayed_message_exchange"`.
-        expected_errors: The exception classes that Celery tasks, FastStream handlers and the
-            callbacks of `consumers` may raise. Any other exception in them fails the test.
+        expected_errors: The exception classes that Celery tasks, the handlers of a `Worker` or of
+            FastStream, and the callbacks of `consumers` may raise. Any other exception in them
+            fails the test.
 
     Raises:
         ValueError: `state` was combined with `data`, or with a different profile.
@@ -180,7 +181,7 @@ class TestBroker(Broker, VHostInspector):
         self._handlers = HandlerWatch(self.faults, self._activity, self.settler)
         self._parts = KitParts(
             self, self.recorder, self._activity, self.faults, self.settler,
-            EmptyQueries(self._model, self.recorder),
+            EmptyQueries(self._model, self.recorder), self._handlers.jobs,
             lambda: self.server, lambda: self.plugins, self._expected_errors,
         )  # fmt: skip
         self._model.users = RefusingUsers(self.faults._refuses_login)
@@ -541,8 +542,8 @@ class TestBroker(Broker, VHostInspector):
         """Close the broker with its servers and connections. Calling this again has no effect.
 
         Raises:
-            AssertionError: A fault never fired, a query had a misspelled name, or a Celery task or
-                a FastStream handler raised an unexpected exception.
+            AssertionError: A fault never fired, a query had a misspelled name, or a task or a
+                handler raised an unexpected exception.
         """
         __tracebackhide__ = True
         failures = self._handlers.take(self._expected_errors)

@@ -16,7 +16,7 @@ from ...model.connection import Connection
 from ...model.locks import BrokerLock
 from ...model.message import Message
 from ...model.naming import describe_connection
-from ...model.queues import BaseQueue
+from ...model.queues import BaseQueue, Consumer
 from ...model.users import Users
 from ...model.vhost import VHost
 from ..matching import ANYTHING, matches
@@ -82,6 +82,8 @@ class Faults:
         """Functions that receive every event before the triggers do."""
         self._before_emptying: Callable[[], None] = lambda: None
         """Called before `empty` or `reset` removes the messages."""
+        self._on_worker: Callable[[Consumer], None] = lambda _: None
+        """Called when a `Worker` subscribes to a queue."""
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
         self._happened: deque[FaultRecord] = deque(maxlen=MAX_RECORDS)

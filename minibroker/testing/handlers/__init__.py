@@ -1,1 +1,1 @@
-"""Finds the exceptions of Celery tasks and FastStream handlers, which those frameworks only log."""
+"""Finds the exceptions of jobs, Celery tasks and FastStream handlers, which workers only log."""

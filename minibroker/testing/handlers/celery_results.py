@@ -9,7 +9,9 @@ from importlib import import_module
 from typing import Any
 
 from ..patches.installer import Function, install
-from .failures import watched
+from .failures import retry_key, watched
+
+NOT_SUCCEEDED = frozenset({"FAILURE", "RETRY"})
 
 
 def watch_results(holder: object) -> None:
@@ -39,17 +41,18 @@ def _wrap_read(real: Function) -> Function:
     def read(result: Any) -> Any:
         outcome = real(result)
         # `ready` reads `state`, but does not say how the task has ended.
-        if outcome["status"] == "FAILURE" and sys._getframe(2).f_code.co_name != "ready":
-            _note_retrieved(result)
+        if outcome["status"] in NOT_SUCCEEDED and sys._getframe(2).f_code.co_name != "ready":
+            _note_retrieved(result, only_retry=outcome["status"] == "RETRY")
         return outcome
 
     return read
 
 
-def _note_retrieved(result: Any) -> None:
+def _note_retrieved(result: Any, only_retry: bool = False) -> None:
     if not sys.modules["celery"].current_task:  # a worker reads the results of a chord
         for failures in list(watched):
-            failures.retrieved.update(_task_ids(result))
+            failures.retrieved.update(map(retry_key, _task_ids(result)))
+            failures.retrieved.update(() if only_retry else _task_ids(result))
 
 
 def _task_ids(result: Any) -> Iterator[str]:

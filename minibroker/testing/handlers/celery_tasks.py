@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import sys
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from math import inf
@@ -20,13 +20,15 @@ from ...history.records import TaskReport
 from ...management.task_reports import reports_in
 from ...model.connection import Connection
 from ..faults.case import Case
-from .failures import Failures
+from .failures import Failures, retry_key
 
 SIGNALS = frozenset({"Ignore", "Reject", "Retry"})
 """The exceptions with which a task instructs its worker."""
 LAST_FRAME = re.compile(
     r'(?s).*\n  File "[^\n]*, in (?P<function>\S+)\n(?: [^\n]*\n)*(?P<kind>[\w.]+)'
 )
+RETRY_REPR = re.compile(r"(?s)Retry\(Retry\(\.\.\.\), (?P<cause>.*?), (?:[\d.]+|datetime\..*)\)")
+"""The form in which a task event gives the exception of a retry."""
 
 
 @dataclass(slots=True)
@@ -74,7 +76,10 @@ class CeleryTasks:
         """Return the receivers for Celery's signals, by the names of the signals."""
         return {
             "task_failure": self._on_failure,
+            "task_internal_error": self._on_failure,  # such as an exception in `on_failure`
+            "task_postrun": self._on_end,
             "task_received": self._on_received,
+            "task_retry": self._on_retry,
             "task_success": self._on_success,
             "task_unknown": self._on_unknown,
         }
@@ -82,6 +87,15 @@ class CeleryTasks:
     def _on_failure(self, task_id: str, exception: Exception, einfo: object, **_: Any) -> None:
         if not _is_signal([each.__name__ for each in type(exception).__mro__], str(einfo)):
             self._add_failure(task_id, f"{exception!r}\n{einfo}", exception)
+
+    def _on_retry(self, request: Any, reason: Any, einfo: object, **_: Any) -> None:
+        if isinstance(error := getattr(reason, "exc", None), Exception):
+            self._add_retry(request.id, f"{error!r}\n{einfo}", error)
+
+    def _on_end(self, task_id: str, state: str | None = None, **_: Any) -> None:
+        # The next attempt may end before the report of the retry, which must then be ignored.
+        if state != "RETRY":
+            self._failures.retrieved.add(retry_key(task_id))
 
     def _on_received(self, sender: Any, request: Any, **_: Any) -> None:
         """Intercept the result from a pool of child processes, whose signals stay in the child."""
@@ -95,6 +109,10 @@ class CeleryTasks:
                 self._on_failure(request.id, value.exception, value)
             else:
                 self._failures.on_success(request.id)
+            if has_failed and isinstance(value.exception, sys.modules["celery.exceptions"].Retry):
+                self._on_retry(request, value.exception, value)
+            else:
+                self._on_end(request.id)
             return real(result, **options)
 
         request.on_success = on_result
@@ -106,10 +124,17 @@ class CeleryTasks:
         error = sys.modules["celery.exceptions"].NotRegistered(given["name"])
         self._add_failure(given["id"], "NotRegistered", error)
 
-    def _add_failure(self, task_id: str, text: str, error: Exception | str) -> None:
+    def _add_retry(self, task_id: str, text: str, error: Exception | str) -> None:
+        text = f"{text.rstrip()}\nIts retry had not finished when the test ended."
+        self._add_failure(task_id, text, error, retry_key(task_id))
+
+    def _add_failure(
+        self, task_id: str, text: str, error: Exception | str, key: Hashable = None
+    ) -> None:
         # Any other task is eager, belongs to an earlier test, or has come from another broker.
         if (attempt := self._attempts.get(task_id)) is not None:
-            self._failures.add(task_id, f"the task {attempt.headers['task']} raised {text}", error)
+            report = f"the task {attempt.headers['task']} raised {text}"
+            self._failures.add(key or task_id, report, error)
 
     # -- the broker's events
 
@@ -135,16 +160,25 @@ class CeleryTasks:
             return
         if report.state == "failed" and (failure := report.failure) is not None:
             traceback = failure.traceback or ""
-            frame = LAST_FRAME.match(traceback)  # an exception's repr need not name its class
-            name = (frame["kind"] if frame else failure.exception.partition("(")[0]).split(".")[-1]
+            name = _class_name(failure.exception, traceback)
             if not _is_signal([name], traceback):
                 self._add_failure(task_id, f"{failure.exception}\n{traceback}", name)
         elif report.state == "succeeded":
             self._failures.on_success(task_id)
         if report.state == "retried":
             self._retries[task_id] += 1
+            if (failure := report.failure) is not None:
+                self._on_reported_retry(task_id, failure.exception, failure.traceback or "")
         else:
             self._ended.add(task_id)
+            self._on_end(task_id)
+
+    def _on_reported_retry(self, task_id: str, exception: str, traceback: str) -> None:
+        if wrapped := RETRY_REPR.fullmatch(exception):
+            exception = wrapped["cause"]
+        if exception != "None":
+            traceback = traceback.rpartition("\n\nDuring handling of")[0]
+            self._add_retry(task_id, f"{exception}\n{traceback}", _class_name(exception, traceback))
 
     # -- running tasks
 
@@ -170,11 +204,16 @@ class CeleryTasks:
     def _is_running_elsewhere(self, task_id: str, attempt: Attempt) -> bool:
         if attempt.delivery.connection not in self.worker_connections:
             return False
-        if attempt.is_unacked:
-            return not attempt.is_scheduled
         # The report of a retry may arrive after the delivery of the next attempt.
-        is_retried = self._retries[task_id] > (attempt.headers.get("retries") or 0)
-        return not (task_id in self._ended or is_retried)
+        reported, retries = self._retries[task_id], attempt.headers.get("retries") or 0
+        if attempt.is_unacked:
+            return not attempt.is_scheduled or (retries > 0 and not reported)
+        return not (task_id in self._ended or reported > retries)
+
+
+def _class_name(exception: str, traceback: str) -> str:
+    frame = LAST_FRAME.match(traceback)  # an exception's repr need not name its class
+    return (frame["kind"] if frame else exception.partition("(")[0]).split(".")[-1]
 
 
 def _is_signal(class_names: list[str], traceback: str) -> bool:

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Hashable
 from functools import wraps
 from typing import Any
 
 from ..libraries import DISPATCHERS, Role, imported_methods, role_of_module
 from ..patches.installer import Function, install
-from .failures import watched
-
-MAX_FRAMES = 3
+from .failures import traceback_of, watched
 
 
 def watch_dispatchers(holder: object) -> bool:
@@ -46,7 +43,8 @@ def _record(key: Hashable, error: Exception | None, is_retry: bool) -> None:
     is_signal = any(each.__name__ == "IgnoredException" for each in type(error).__mro__)
     for failures in list(watched):
         if error is not None and not is_signal:
-            lines = "".join(traceback.format_exception(error, limit=-MAX_FRAMES))
-            failures.add(key, f"a FastStream handler raised {error!r}\n{lines}", error)
+            failures.add(
+                key, f"a FastStream handler raised {error!r}\n{traceback_of(error)}", error
+            )
         elif is_retry:
             failures.on_success(key)

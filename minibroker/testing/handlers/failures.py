@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+import traceback
+from collections.abc import Hashable, Iterable, Iterator
 from typing import NamedTuple
 
 from ..consumers.errors import comes_from_client
@@ -10,7 +11,7 @@ from ..consumers.run import ErrorTypes
 from ..faults import Faults
 from ..patches.origins import current_owner
 
-MAX_REPORTS = 3
+MAX_FRAMES = MAX_REPORTS = 3
 ADVICE = (
     "If that is intended, mark the test with @pytest.mark.broker(expected_errors={}), or pass "
     "that argument to TestBroker."
@@ -35,6 +36,16 @@ class Failure(NamedTuple):
             return isinstance(self.error, kinds)
         roots = kinds if isinstance(kinds, tuple) else (kinds,)
         return issubclass(Exception, kinds) or self.error in _class_names(*roots)
+
+
+def traceback_of(error: BaseException) -> str:
+    """Format the innermost frames of an exception."""
+    return "".join(traceback.format_exception(error, limit=-MAX_FRAMES))
+
+
+def retry_key(task_id: str) -> Hashable:
+    """Return the key of the exception for which a Celery task is retried."""
+    return task_id, "retry"
 
 
 def _class_names(*kinds: type) -> Iterator[str]:
@@ -68,15 +79,12 @@ class Failures:
         """Discard the failure of an earlier attempt, which has turned out to be a retry."""
         self._by_key.pop(key, None)
 
-    def take(self, expected: ErrorTypes) -> list[str]:
+    def take(self, expected: ErrorTypes, of_jobs: Iterable[Failure]) -> list[str]:
         """Discard all failures, and describe those that the test has not accounted for."""
         taken, retrieved = self._by_key, self.retrieved
         self._by_key, self.retrieved = {}, set()
-        found = [
-            each
-            for key, each in list(taken.items())
-            if key not in retrieved and not each.is_one_of(expected)
-        ]
+        unread = [each for key, each in list(taken.items()) if key not in retrieved]
+        found = [each for each in [*unread, *of_jobs] if not each.is_one_of(expected)]
         names = list(dict.fromkeys(each.name for each in found))
         reports = list(dict.fromkeys(each.report for each in found))[:MAX_REPORTS]
         argument = names[0] if len(names) == 1 else f"({', '.join(names)})"

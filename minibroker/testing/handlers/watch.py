@@ -6,6 +6,7 @@ import sys
 from contextlib import ExitStack
 
 from ...model.connection import Connection
+from ...model.queues import Consumer
 from ..consumers.run import ErrorTypes
 from ..faults import Faults
 from ..faults.faulty_socket import socket_of
@@ -13,10 +14,12 @@ from ..patches.installer import release
 from ..settling.settler import Settler
 from ..waiting.activity import Activity
 from ..waiting.deadline import Deadline
+from .celery_hooks import watch_hooks
 from .celery_results import watch_results
 from .celery_tasks import CeleryTasks
 from .dispatchers import watch_dispatchers
 from .failures import Failures, watched
+from .worker_jobs import WorkerJobs
 
 NO_EVENTS = (
     "the exceptions of this test's tasks are unknown, because the worker sent no task events: "
@@ -33,6 +36,8 @@ class HandlerWatch:
         self._faults, self._activity, self._settler = faults, activity, settler
         self._failures = Failures(faults)
         self._tasks = CeleryTasks(self._failures)
+        self.jobs = WorkerJobs(faults)
+        faults._on_worker, activity.model.on_job_request = self._on_worker, self.jobs.on_job_request
         self._undo, self._has_signals = ExitStack(), False
         self.is_enabled = True
         """False if the test is another program, which cannot expect or retrieve an exception."""
@@ -44,17 +49,28 @@ class HandlerWatch:
         if (signals := sys.modules.get("celery.signals")) and not self._has_signals:
             self._has_signals = True
             watch_results(self)
+            watch_hooks(self)
             for name, receiver in self._tasks.receivers().items():
                 getattr(signals, name).connect(receiver)
                 self._undo.callback(getattr(signals, name).disconnect, receiver)
         if may_be_worker := _may_be_worker_process(connection):
             self._tasks.worker_connections.add(connection)
-        if (watch_dispatchers(self) or self._has_signals or may_be_worker) and self not in active:
-            self._start()
+        is_needed = watch_dispatchers(self) or self._has_signals or may_be_worker
+        if is_needed and self._failures not in watched:
+            self._watch_frameworks()
 
-    def _start(self) -> None:
-        active.append(self)
-        self._undo.callback(active.remove, self)
+    def _on_worker(self, consumer: Consumer) -> None:
+        if self.is_enabled:
+            self.jobs.on_worker(consumer)
+            self._activate()
+
+    def _activate(self) -> None:
+        if self not in active:
+            active.append(self)
+            self._undo.callback(active.remove, self)
+
+    def _watch_frameworks(self) -> None:
+        self._activate()
         watched.append(self._failures)
         self._undo.callback(watched.remove, self._failures)
         self._faults._watchers.append(self._tasks.on_event)
@@ -75,7 +91,7 @@ class HandlerWatch:
 
     def take(self, expected: ErrorTypes) -> list[str]:
         """Describe the unexpected failures, and start afresh for the next test."""
-        reports = self._failures.take(expected)
+        reports = self._failures.take(expected, self.jobs.take())
         if self._tasks.running() and self._tasks.lacks_events():
             reports += [] if issubclass(Exception, expected) else [NO_EVENTS]
         self._tasks.clear()

@@ -10,7 +10,8 @@ from .flavours import Flavour, Gate
 
 @pytest.fixture
 def broker(request):
-    with TestBroker(profile=getattr(request, "param", "rabbitmq-4.3"), strict=True) as broker:
+    profile = getattr(request, "param", "rabbitmq-4.3")
+    with TestBroker(profile=profile, strict=True, expected_errors=BaseException) as broker:
         yield broker
 
 

@@ -32,7 +32,7 @@ def job_url(request, tmp_path):
         elif kind == "memory":
             yield f"memory://{name}"
         elif kind == "kit":
-            yield stack.enter_context(TestBroker(strict=True)).url
+            yield stack.enter_context(TestBroker(strict=True, expected_errors=BaseException)).url
         elif kind == "rabbitmq":
             yield stack.enter_context(rabbitmq_vhost())
         elif kind == "postgresql":

@@ -30,6 +30,14 @@ def reject():
 def loses_retry(task):
     raise task.retry(args=[object()])
 
+@app.task(autoretry_for=[KeyError], default_retry_delay=600)
+def retries_later():
+    raise KeyError("no bank")
+
+@app.task(bind=True)
+def polls(task):
+    raise task.retry(countdown=600)
+
 class Declined(LookupError):
     def __repr__(self):
         return "the card was declined"
@@ -48,7 +56,7 @@ def touch(path):
 HEAD = """
 import os, sys, time, minibroker, pytest
 from celery.contrib.testing.worker import start_worker
-from tasks import app, Declined, charge, decline, loses_retry, reject, touch
+from tasks import app, Declined, charge, decline, loses_retry, polls, reject, retries_later, touch
 """
 TWO_TESTS = """
 app.conf.result_backend = "rpc://"
@@ -130,6 +138,8 @@ def test_retry_that_cannot_be_sent(): loses_retry.delay()
 @pytest.mark.broker(expected_errors=Declined)
 def test_error_with_its_own_repr(): decline.delay()
 def test_countdown(): charge.apply_async([2], countdown=600)
+def test_pending_retry_of_an_exception(): retries_later.delay()
+def test_pending_retry_without_an_exception(): polls.delay()
 """
 SETTLES = """
 def test_settle_waits_for_the_work_after_the_ack(broker_server, tmp_path):
@@ -138,7 +148,7 @@ def test_settle_waits_for_the_work_after_the_ack(broker_server, tmp_path):
     assert (tmp_path / "done").exists()
 """
 RESULTS = """
-from celery import chain, chord, group
+from celery import chain, chord, group, signals
 app.conf.result_backend = "cache+memory://"
 
 def finished(result):
@@ -156,6 +166,32 @@ def test_state(): assert finished(charge.delay(2)).state == "FAILURE"
 def test_by_id(): assert finished(app.AsyncResult(charge.delay(2).id)).failed()
 def test_chain(): raises(chain(charge.si(2), charge.si(0))())
 def test_group(): raises(group(charge.si(2), charge.si(2))())
+def test_state_of_a_retry():
+    result = retries_later.delay()
+    while result.state != "RETRY":
+        time.sleep(0.01)
+
+def fail(*arguments, **options):
+    raise ZeroDivisionError
+
+@app.task
+def errback(request, error, traceback): fail()
+@app.task(on_success=fail)
+def bad_success(): pass
+@app.task(on_failure=fail)
+def bad_failure(): raise KeyError
+
+@pytest.mark.broker(expected_errors=KeyError)
+def test_red_errback(): charge.apply_async([2], link_error=errback.s())
+def test_red_on_success(): bad_success.delay()
+def test_red_on_failure(): bad_failure.delay()
+@pytest.mark.broker(expected_errors=ZeroDivisionError)
+def test_expected_in_a_hook(): bad_success.delay()
+def test_red_signal_handler(request):
+    request.addfinalizer(lambda: signals.task_prerun.disconnect(fail))
+    signals.task_prerun.connect(fail)
+    charge.delay(0)
+
 def test_red_if_only_awaited(): finished(charge.delay(2))
 def test_red_if_another_is_retrieved(): charge.delay(2), raises(charge.delay(2))
 def test_red_if_the_worker_retrieves(): finished(chord([charge.si(2)], charge.si(0))())
@@ -212,15 +248,16 @@ def test_results_arrive_after_an_in_process_broker_is_replaced(run):
 )
 def test_only_a_task_that_fails_for_good_fails_its_test(run, start):
     result = run(WORKER.format(start=start) + SETTLES + OUTCOMES, "-ominibroker_timeout=30")
-    result.assert_outcomes(passed=8, failed=5)
+    result.assert_outcomes(passed=9, failed=6)
     result.stdout.fnmatch_lines(["the task tasks.missing raised NotRegistered*"])
+    result.stdout.fnmatch_lines(["*retries_later raised KeyError*", "Its retry had not finished*"])
     report = ["the task tasks.charge raised KeyError('no card')", '*raise KeyError("no card")']
     result.stdout.fnmatch_lines(["*_ test_raises _*", *report, "*_ test_fails_by_itself*", *report])
 
 
-def test_exception_that_the_test_retrieves_is_expected(run):
+def test_retrieved_exception_is_expected_but_not_one_in_a_hook(run):
     result = run(WORKER.format(start=THREAD) + RESULTS, "-rf")
-    result.assert_outcomes(passed=6, failed=3)
+    result.assert_outcomes(passed=8, failed=7)
     assert all("::test_red_" in each for each in result.outlines if each.startswith("FAILED"))
 
 
