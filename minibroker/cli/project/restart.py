@@ -11,6 +11,7 @@ from typing import Any
 from ...admin.projects import Project
 from ...container.compose.discovery import project_files
 from ...container.project import control
+from ...container.project.broker import has_data
 from ...container.project.lookup import locate
 from .arguments import add_command, location_of, started_project
 from .settings import Settings, resolve
@@ -53,6 +54,8 @@ def _run(options: argparse.Namespace) -> int:
             given["compose_scripts"] = options.compose_scripts
         settings = resolve(project.reloaded(), given, is_quiet=True)
         _check_environment(project, stored, given, settings)
+        if given["keep_login"] and not has_data(Path(settings.options["data"])):
+            raise ValueError(f"the data with the users of --user has been deleted; {_ADVICE}")
         if not options.compose_scripts:
             _check_scripts(stored, settings)
         with control.stopped_for_restart(project):
@@ -76,6 +79,11 @@ def _check_environment(
         raise ValueError(
             f"the broker was started with {', '.join(missing)} in the environment; set the same "
             f"variables here, or {_ADVICE}"
+        )
+    if added := stored.new_option_variables(settings):
+        raise ValueError(
+            f"this shell sets {', '.join(added)}, which would change the broker's options; use "
+            f"the variables of its start, or {_ADVICE}"
         )
     if stored.service and not settings.container.service:
         raise ValueError(f"there is no Compose file with the service {stored.service}; {_ADVICE}")

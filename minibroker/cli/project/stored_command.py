@@ -73,6 +73,12 @@ class StoredCommand:
         """Whether the command line has parts that neither `words` nor `hashes` describe."""
         return bool(self.omitted) or KEEP_LOGIN in self.words
 
+    def new_option_variables(self, settings: Settings) -> list[str]:
+        """Return the `MINIBROKER_*` variables that were unset or had other values at the start."""
+        now = settings.fingerprint.hashes["options"]
+        earlier = self.hashes.get("options", {it: now.get(it) for it in self.variables})
+        return [name for name in now if now[name] != earlier.get(name)]
+
     @contextmanager
     def repeated(self) -> Iterator[dict[str, Any]]:
         """Enter the directory of the start, and yield the parsed arguments. Raises `OSError`."""

@@ -168,7 +168,8 @@ def _check_unchanged(project: Project, given: Mapping[str, Any]) -> None:
     if now.key != stored.key and (changes or now.has_secrets or stored.has_secrets):
         raise ValueError(f"it was started with other options; to apply these, {advice}")
     if changes:
-        advice = advice if stored.omitted else "run `minibroker restart`"
+        if not (stored.omitted or stored.new_option_variables(settings)):
+            advice = "run `minibroker restart`"
         verb = "has" if len(changes) == 1 else "have"
         raise ValueError(
             f"{', '.join(changes)} {verb} been modified since the start; to apply that, {advice}"

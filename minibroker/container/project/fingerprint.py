@@ -64,6 +64,7 @@ class Fingerprint:
                     if _is_stored(x)
                 ],
             ),
+            "options": {it: _hash(os.environ[it]) for it in OPTION_VARIABLES if os.environ.get(it)},
             "origins": self._hash_each(container.origins),
             "files": self._hash_each(files),
         }

@@ -269,3 +269,31 @@ def test_the_name_of_another_service_is_rejected(sh, restarts, command):
 def test_without_a_project_the_error_says_how_to_start_one(sh, command):
     sh(command, status=2)
     assert "start one with `minibroker up -d`" in sh.errors
+
+
+@pytest.mark.parametrize("first", [None, "localhost"])
+def test_a_restart_takes_no_option_from_another_shell(sh, restarts, monkeypatch, first):
+    if first:
+        monkeypatch.setenv("MINIBROKER_HOST", first)
+    sh("up --no-compose-scripts")
+    monkeypatch.setenv("MINIBROKER_HOST", "::1")
+    sh("restart", status=2)
+    assert "MINIBROKER_HOST" in sh.errors
+    assert not restarts
+    sh.mark_running(locate().active)
+    sh("up --no-compose-scripts", status=2)
+    assert "run `minibroker down` and start it again" in sh.errors
+
+
+def test_a_restart_applies_a_changed_variable_of_the_compose_file(sh, restarts, monkeypatch):
+    sh("up --no-compose-scripts")
+    monkeypatch.setenv("TAG", "3.13")
+    sh("restart")
+
+
+def test_a_restart_without_the_data_does_not_replace_its_users_with_guest(sh, restarts):
+    sh.cd("blog")
+    sh("up --user ann:secret")  # the fixture stores no data
+    sh("restart", status=2)
+    assert "the users of --user" in sh.errors
+    assert not restarts
