@@ -25,6 +25,7 @@ SYNCHRONIZE = 0x100000
 WAIT_TIMEOUT = 0x102
 POLL_INTERVAL = 0.2
 """Seconds between checks of the parent process on systems that cannot report its exit."""
+READY_FILE_START = b'{"pid": '
 
 
 class Parent:
@@ -105,6 +106,11 @@ class ReadyFile:
         if self.path.is_dir():
             raise OptionError(f"--ready-file {path}: this is a directory, not a file")
         try:
+            if self.path.exists() and not _is_replaceable(self.path):
+                raise OptionError(
+                    f"--ready-file {path}: this file exists and is not a ready file; choose "
+                    "another path, or delete it"
+                )
             self.path.unlink(missing_ok=True)
         except OSError as error:
             raise self._write_error(error) from None
@@ -133,3 +139,11 @@ class ReadyFile:
 
     def _write_error(self, error: OSError) -> OptionError:
         return OptionError(f"--ready-file {self.path} cannot be written: {error.strerror or error}")
+
+
+def _is_replaceable(path: Path) -> bool:
+    """Return whether a path is an earlier run's ready file, or is empty as after `mktemp`."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(READY_FILE_START)) in {b"", READY_FILE_START}

@@ -70,9 +70,19 @@ def test_the_file_reports_why_publishers_are_blocked(tmp_path: Path) -> None:
             assert says(blocked=False) is None
 
 
-def test_a_stale_file_is_removed_before_startup(tmp_path: Path) -> None:
+@pytest.mark.parametrize("content", [b"notes", b'{"name": "shop"}', b'["pid", "url"]', b"\xff"])
+def test_another_file_is_not_overwritten(tmp_path: Path, content: bytes) -> None:
+    path = tmp_path / "package.json"
+    path.write_bytes(content)
+    with pytest.raises(OptionError, match="is not a ready file"):
+        ReadyFile(str(path))
+    assert path.read_bytes() == content
+
+
+@pytest.mark.parametrize("content", ["", '{"pid": 4711, "url": "amqp://127.0.0.1:1"}'])
+def test_a_stale_file_is_removed_before_startup(tmp_path: Path, content: str) -> None:
     path = tmp_path / "ready.json"
-    path.write_text("{}")
+    path.write_text(content)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         startup_error(
             "--port", str(taken.getsockname()[1]), "--in-memory", "--ready-file", str(path)
