@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 __all__ = ["VHOST_SCOPED", "Api", "NotFound", "RequestRejected", "Unreachable"]
 
 URL_VARIABLE = "MINIBROKER_URL"
+"""The environment variable that holds the broker's URL."""
 NO_API = "none"
 """The value that `minibroker run` exports without an HTTP API, so that no other broker is used."""
-"""The environment variable that holds the broker's URL."""
 VHOST_VARIABLE = "RABBITMQ_MANAGEMENT_VHOST"
 """The default of `--vhost`, which `minibroker run` sets. `MINIBROKER_VHOST` configures `serve`."""
 SERVER_VHOST_VARIABLE = "RABBITMQ_DEFAULT_VHOST"
@@ -87,6 +87,7 @@ class Api(HttpApi):
     _failures = (*HttpApi._failures, LogError)
     project: Project | None = None
     """The project of `minibroker up`, if its broker is used."""
+    directory: DataDirectory | None = None
     _is_release_checked = False
     is_backend = False
     """Whether the URL is a backend's, which has no virtual hosts and counts reads as deliveries."""
@@ -119,7 +120,6 @@ class Api(HttpApi):
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
         super().__init__()
-        self.directory: DataDirectory | None = None
         if self.project is not None and self.project.data is not None:
             from .directory import ProjectDirectory  # noqa: PLC0415 -- a server does not need it
 
@@ -166,6 +166,30 @@ class Api(HttpApi):
             ) from None
         except RequestRejected:
             return  # the user has no access, which the command's own request reports
+
+    def ensure_keeps_transient(self) -> None:
+        """Raise `RequestRejected` if a transient object would be lost right after the command."""
+        if self._stop_unused_broker():
+            raise RequestRejected(
+                "no program has the data directory open, so anything transient would be lost at "
+                "once; omit --transient, or start the application or `minibroker serve` first"
+            )
+
+    def discard_abandoned_queues(self, vhost: str) -> None:
+        """Remove the transient queues that a directory's last program has just left behind.
+
+        Messages that were sent to them would be lost within seconds, when the broker exits.
+        """
+        if self.directory is not None and self.project is None:
+            queues = self.get("queues", vhost, columns="durable")
+            if not all(each["durable"] for each in queues):
+                self._stop_unused_broker()
+
+    def _stop_unused_broker(self) -> bool:
+        """Stop a broker that runs only for commands, and return whether there was one."""
+        if self.directory is None or self.project is not None or self.get("connections"):
+            return False
+        return self.directory.stop_if_idle()
 
     def max_body_size(self, other_bytes: int) -> int:
         """Return the size of the largest body that a request with `other_bytes` can publish."""

@@ -114,6 +114,8 @@ def run_declare(api: Api, options: Namespace) -> None:
         else:
             print(f"bound {printable(options.name)} to exchange {printable(options.source)}")
         return
+    if options.object in {"queue", "exchange"} and options.transient:
+        api.ensure_keeps_transient()
     if options.object == "user" and options.tags is None:
         options.tags = _tags_of(api, options.name)
     if options.object == "permissions":

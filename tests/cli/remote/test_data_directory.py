@@ -258,3 +258,16 @@ def test_url_is_accepted_in_place_of_a_path(run, command, prefix):
     assert "jobs" in "".join(run.plain(*command.split(), prefix + run.url))
     run.plain(*command.split(), f"{prefix}file://", status=2)
     assert "does not name a directory" in run.errors
+
+
+@pytest.mark.integration
+def test_a_closed_directory_accepts_nothing_that_it_would_lose_at_once(run, directory):
+    for command in ("declare queue copies --transient", "publish jobs x --transient"):
+        run(*command.split(), status=1)
+        assert "no program has the data directory open" in run.errors
+    with Connection(f"{directory.as_uri()}?shared=true") as application:
+        application.channel().queue_declare("copies", durable=False, auto_delete=False)
+        run("publish", "copies", "x", "--transient")
+        assert run("copy", "jobs", "copies") == ["1 copied"]
+    run("move", "jobs", "copies", status=1)  # its broker process has not exited yet
+    assert bodies(run) == ["hello"]
