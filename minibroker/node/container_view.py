@@ -30,6 +30,8 @@ class ContainerView:
     def __init__(self, **fields: Any) -> None:
         self.root: str = fields.get("root", "")
         """The directory that takes the place of `/`."""
+        self.config: str | None = fields.get("config")
+        """The local path of `/etc/rabbitmq`."""
         self.paths: list[str] = fields.get("paths", [])
         """The container paths that are always below `root`, with their contents."""
         self.host_names: list[str] = fields.get("host_names", [])

@@ -19,6 +19,7 @@ from ..server.protocols import AMQP, MANAGEMENT, PROTOCOLS, WEB_MQTT, ListenerPr
 from ..server.settings import MECHANISMS, ServerSettings
 from .accounts import accounts_of
 from .config import ListenerConfig, Origin, ServeConfig
+from .container_view import ContainerView
 from .listener_options import ListenerOptions, from_table
 from .option_error import OptionError
 from .option_table import INVALID_PID, LISTEN, OPTIONS, PROFILE_SETTINGS, USER, Option
@@ -32,6 +33,8 @@ TABLES = {"listen": LISTEN, "users": USER}
 KNOWN = {option.name: option for option in OPTIONS}
 MINIBROKER_ONLY_KEYS = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in SHARED_KEYS}
 """Keys that never appear in a `rabbitmq.conf`, and so identify a file as MiniBroker's TOML."""
+MISSPELLING_SIMILARITY = 0.85
+"""Less similar names, such as `MINIBROKER_PASSWORD`, may be an application's own variables."""
 _PLAIN_FIELDS = {each.name for each in fields(ServeConfig)} - {"profile"}
 _IGNORED_VARIABLES = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
 """Variables that Kubernetes sets for a service named `minibroker`, and our own non-option ones."""
@@ -94,9 +97,11 @@ def _merge(
             hint = did_you_mean(key, KNOWN) or "; see `minibroker serve --help`"
             raise OptionError(f"{path}: unknown option {key!r}{hint}")
     # Later sources override earlier ones.
-    raw = {name: _Raw(value, f"{path}: {name}") for name, value in content.items()}
-    for name, location in rabbitmq.locations.items():
-        raw[name] = _Raw(rabbitmq.settings[name], location, "rabbitmq")
+    translated = {
+        name: _Raw(rabbitmq.settings[name], location, "rabbitmq")
+        for name, location in rabbitmq.locations.items()
+    }
+    raw = translated | {name: _Raw(value, f"{path}: {name}") for name, value in content.items()}
     for option in OPTIONS:
         variable = PREFIX + option.key.upper()
         if given.get(option.key) is not None:
@@ -104,6 +109,9 @@ def _merge(
         elif environment.get(variable):
             raw[option.name] = _Raw(_split(option, environment[variable]), variable)
     values = _parse_all(raw)
+    if "vhost" in translated:  # `--vhost` adds to RabbitMQ's default virtual host
+        default_vhost = _value(KNOWN["vhost"], translated["vhost"])
+        values["vhost"] = list(dict.fromkeys(values["vhost"] + default_vhost))
     origins: dict[str, Origin] = dict.fromkeys(KNOWN, "default")
     origins |= {name: each.origin for name, each in raw.items()}
     options = ListenerOptions(values, origins, rabbitmq.enabled, rabbitmq.settings.get("port"))
@@ -216,8 +224,10 @@ def _read(
 ) -> tuple[Sources, dict[str, Any] | None]:
     """Return the RabbitMQ-style settings (from files and the environment) and any TOML content."""
     try:
-        content = _own_content(config) if config else None
-        path = expand_home(config) if config and content is None else None
+        content = own_content(config) if config else None
+        path = expand_home(config) if config else None
+        if content is not None:  # a TOML file adds to a container's configuration
+            path = ContainerView.current(environment).config
 
         def flag(option: Option) -> Any:
             value = given.get(option.key) or environment.get(PREFIX + option.key.upper())
@@ -234,16 +244,11 @@ def _read(
         ) from None
 
 
-def is_own_file(config: str) -> bool:
-    """Return whether `--config` is MiniBroker's TOML file. Raises `OptionError` or `OSError`."""
-    return _own_content(config) is not None
-
-
-def _own_content(config: str) -> dict[str, Any] | None:
+def own_content(config: str) -> dict[str, Any] | None:
     """Return the content of MiniBroker's TOML file, or `None` for a RabbitMQ configuration.
 
     A directory is always RabbitMQ's. So is a `.config` file, unless it is TOML, and a `.conf` file,
-    unless it is TOML with a key that only MiniBroker has.
+    unless it is TOML with a key that only MiniBroker has. Raises `OptionError` or `OSError`.
     """
     if Path(expand_home(config)).is_dir():
         return None
@@ -346,12 +351,20 @@ def ensure_storage_is_chosen(config: ServeConfig) -> None:
 
 
 def unknown_variable_warnings(environment: Mapping[str, str]) -> list[str]:
-    """Return a warning for each `MINIBROKER_*` environment variable that is not an option."""
+    """Return a warning for each `MINIBROKER_*` environment variable that is not an option.
+
+    Raises:
+        OptionError: A variable is a misspelled option, which may be meant to restrict access.
+    """
     known = ["CONFIG", *(option.key.upper() for option in OPTIONS)]
     found = [name.removeprefix(PREFIX) for name in sorted(environment) if name.startswith(PREFIX)]
     warnings = []
     for name in found:
         if name not in known and not _IGNORED_VARIABLES.match(name):
+            if meant := closest_match(name, known, MISSPELLING_SIMILARITY):
+                raise OptionError(
+                    f"{PREFIX}{name} is not an option; rename it to {PREFIX}{meant}, or unset it"
+                )
             like = closest_match(name, known)
             hint = "" if like is None else f"; did you mean {PREFIX}{like}?"
             warnings.append(f"ignoring unknown environment variable {PREFIX}{name}{hint}")

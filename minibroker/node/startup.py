@@ -81,7 +81,9 @@ def _add_default_user(broker: Broker, config: ServeConfig) -> None:
         return
     if broker.users.by_name or (config.definitions is not None and not user.despite_definitions):
         reason = "the broker has users" if config.definitions is None else "of the definitions"
-        logger.info("the default user %r is not created or changed, because %s", user.name, reason)
+        if not broker.users.has_password(user.name, user.password.encode()):
+            text = "the default user %r is not created or changed, because %s"
+            logger.info(text, user.name, reason)
         return
     vhosts = {user.vhost}
     if user.permissions is None:

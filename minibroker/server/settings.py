@@ -20,6 +20,7 @@ RANGES = {
     "heartbeat": (0, 0xFFFF),
     "frame_max": (8192, 1 << 31),
     "native_frame_max": (8192, 1 << 31),
+    "mqtt_max_session_expiry": (0, 315_360_000),  # the maximum of `x-expires`
     "stomp_max_frame_size": (1, 1 << 31),
 }
 """The minimum and maximum of each limit of a protocol."""
@@ -84,6 +85,8 @@ class ServerSettings:
             users, or an `HttpAuth`. In a pair, the first authenticates and the second authorizes.
         management_auth_backends: The backends of the HTTP API, if they differ.
         title: The name of this broker in the web UI, shown after the login.
+        mqtt_max_session_expiry: The most seconds for which an MQTT session is kept after its client
+            disconnects.
 
     Raises:
         ValueError: A value is invalid. The message names it.
@@ -155,6 +158,8 @@ class ServerSettings:
     """The backends of the HTTP API; `None` uses `auth_backends`."""
     title: str = ""
     """The name of this broker in the web UI, shown after the login; empty shows none."""
+    mqtt_max_session_expiry: int = 86_400
+    """The most seconds for which an MQTT session is kept after its client disconnects."""
 
     def __post_init__(self) -> None:
         _check_chain("auth_backends", self.auth_backends)

@@ -123,3 +123,10 @@ def test_https_verifies_the_service_and_presents_a_certificate(read, host, optio
         keys = f"|{options}".replace("|", "|auth_http.ssl_options.")
         config = read(f"auth_backends.1 = http|{service.conf}{keys}", **files)
         assert config.settings.auth_backends[0]._ask("user", "").is_allowed is is_allowed
+
+
+def test_a_later_backend_does_not_take_over_an_unsupported_authorization(read):
+    pair = "auth_backends.1.authn = {}|auth_backends.1.authz = {}|auth_backends.2 = internal"
+    with pytest.raises(OptionError, match="cannot enforce this restriction"):
+        read(pair.format("internal", "ldap"))
+    assert read(pair.format("ldap", "internal")).settings.auth_backends == ("internal",)

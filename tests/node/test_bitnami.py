@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from minibroker import Broker
-from minibroker.node.options import collect
+from minibroker.node.options import OptionError, collect
 from minibroker.node.startup import prepare
 
 from .configs import settings_of
@@ -98,3 +98,8 @@ def test_the_user_can_use_each_listed_virtual_host(tmp_path, loads_definitions):
         prepare(broker, config)
         assert broker.users.verify("user", b"bitnami")
         assert broker.users.get("user").permissions.keys() == {"/", "/a", "b"}
+
+
+def test_a_hashed_password_is_not_replaced_by_the_default_password():
+    with pytest.raises(OptionError, match="set RABBITMQ_PASSWORD instead"):
+        configure(HASHED_PASSWORD="kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR")

@@ -239,14 +239,22 @@ def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
 
 def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
     assert unknown_variable_warnings({
-        "MINIBROKER_PORT": "1", "MINIBROKER_CONFIG": "x", "MINIBROKER_MEMORY_LIMT": "1GiB",
+        "MINIBROKER_PORT": "1", "MINIBROKER_CONFIG": "x", "MINIBROKER_PASSWORD": "secret",
         "MINIBROKER_COLOUR": "red", "HOME": "/", "MINIBROKER_SERVICE_HOST": "10.0.0.1",
         "MINIBROKER_PORT_5672_TCP_ADDR": "10.0.0.1", "MINIBROKER_TEST_REDIS_URL": "redis://",
     }) == [
         "ignoring unknown environment variable MINIBROKER_COLOUR",
-        "ignoring unknown environment variable MINIBROKER_MEMORY_LIMT; did you mean "
-        "MINIBROKER_MEMORY_LIMIT?",
+        "ignoring unknown environment variable MINIBROKER_PASSWORD; did you mean "
+        "MINIBROKER_TLS_PASSWORD?",
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"), [("USERS", "USER"), ("TLS_CERTS", "TLS_CERT"), ("TLSCA", "TLS_CA")]
+)
+def test_a_misspelled_variable_is_an_error(name: str, meant: str) -> None:
+    with pytest.raises(OptionError, match=f"rename it to MINIBROKER_{meant}, or unset it"):
+        unknown_variable_warnings({f"MINIBROKER_{name}": "x"})
 
 
 def test_a_file_saved_on_windows_is_read(tmp_path: Path) -> None:

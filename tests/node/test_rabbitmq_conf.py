@@ -173,7 +173,7 @@ def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> Non
         assert (values["default-user"].name, values["default-user"].password) == ("bob", "secret")
         assert values["vhost"] == ["orders"]
     assert collect_settings({}, {"RABBITMQ_DEFAULT_PASS": "x"})["default-user"].name == "guest"
-    assert collect_settings({"vhost": ["own"]}, environment)["vhost"] == ["own"]
+    assert collect_settings({"vhost": ["own"]}, environment)["vhost"] == ["own", "orders"]
 
 
 def test_disk_free_limit_is_a_size_or_a_multiple_of_the_memory(tmp_path: Path) -> None:
@@ -367,3 +367,17 @@ def test_web_ui_replaces_the_management_plugin(tmp_path, text, given, expected):
     (tmp_path / "enabled_plugins").write_text("% none\n[].")
     listeners = collect({"config": str(tmp_path), **given}, {}).listeners_of(MANAGEMENT)
     assert [(each.port, each.is_replaceable) for each in listeners] == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "seconds"),
+    [
+        ("mqtt.max_session_expiry_interval_seconds = 604800", 604_800),
+        ("mqtt.max_session_expiry_interval_seconds = infinity", 315_360_000),
+        ("mqtt.subscription_ttl = 1800000", 1800),
+        ("mqtt.subscription_ttl = undefined", 315_360_000),
+    ],
+)
+def test_the_mqtt_session_expiry_is_applied(tmp_path: Path, line: str, seconds: int) -> None:
+    values = read(tmp_path, line)
+    assert (values["mqtt-max-session-expiry"], values["notes"]) == (seconds, [])

@@ -63,6 +63,22 @@ def test_the_default_user_is_not_changed_at_a_restart(start):
         assert (user.tags, user.permissions["/"].write) == (set(), "")
 
 
+@pytest.mark.parametrize(("password", "is_logged"), [("first", False), ("second", True)])
+def test_the_log_names_the_default_user_only_if_its_login_is_not_applied(
+    start, caplog, password, is_logged
+):
+    caplog.set_level("INFO")
+    for text in (APP, APP.replace("first", password)):
+        with start(text):
+            pass
+    assert ("is not created or changed" in caplog.text) is is_logged
+
+
+def test_the_vhost_option_adds_to_the_default_virtual_host(start):
+    with start(f"{APP}default_vhost = eu", vhost=["shop"]) as broker:
+        assert broker.users.get("app").permissions.keys() == {"eu", "shop"}
+
+
 @pytest.mark.parametrize("algorithm", ["sha256", "sha512", "md5"])
 def test_the_default_user_logs_in_with_each_hashing_module(start, algorithm):
     for _ in range(2):
@@ -164,7 +180,7 @@ def test_the_default_user_has_permissions_in_the_configured_vhosts(start, lines,
     [
         ("default_vhost = shop", None, {}, {"shop"}),
         ("default_vhost = /", None, {}, {"/"}),
-        ("default_vhost = shop", None, {"vhost": ["own"]}, {"/", "own"}),
+        ("default_vhost = shop", None, {"vhost": ["own"]}, {"/", "own", "shop"}),
         ("default_vhost = shop", None, {"test": "yes"}, {"/", "shop"}),
         ("", {"vhosts": [{"name": "a"}]}, {}, {"a"}),
         ("", {"vhosts": [{"name": "a"}]}, {"vhost": ["own"]}, {"a", "own"}),

@@ -16,7 +16,8 @@ from ..description import BITNAMI_CONFIGS, CONFIG
 from .filesystem import ENABLED_PLUGINS, FileSystem, is_within
 
 DEFAULTS = f"{CONFIG}/conf.d/10-defaults.conf"
-REMOTE_GUEST = b"loopback_users.guest = false\n"
+DEFAULT_SETTINGS = b"log.console = true\n"
+"""The image also lets `guest` log in from other machines, which is meant for Docker's network."""
 BITNAMI_SCRIPTS = {
     "/opt/bitnami/scripts/rabbitmq/entrypoint.sh": b'#!/bin/sh\nexec "$@"\n',
     "/opt/bitnami/scripts/rabbitmq/run.sh": b"#!/bin/sh\nexec rabbitmq-server\n",
@@ -57,7 +58,7 @@ class Image:
         name = name.removesuffix(f":{self.tag}").lower()
         self.flavour = next((key for key in _FLAVOURS if re.fullmatch(_FLAVOURS[key], name)), "")
         if self.flavour in {"official", "masstransit"}:
-            self.files.mount(REMOTE_GUEST, DEFAULTS)
+            self.files.mount(DEFAULT_SETTINGS, DEFAULTS)
             has_management = "management" in self.tag or self.flavour == "masstransit"
             services = [MANAGEMENT, METRICS] if has_management else [METRICS]
             self.set_plugins(each.plugin for each in services)
@@ -71,11 +72,6 @@ class Image:
     def has_unknown_plugins(self) -> bool:
         """Whether a third party has built the image."""
         return self.flavour in {"", "shell", "derived"}
-
-    def keep_guest_local(self) -> None:
-        """Remove the image's default that lets `guest` log in from other machines."""
-        if isinstance(defaults := self.files.sources.get(DEFAULTS), bytes):
-            self.files.mount(defaults.removeprefix(REMOTE_GUEST), DEFAULTS)
 
     def listen_on(self, ports: Collection[int]) -> None:
         """Add listeners for the optional plugins whose usual ports are among `ports`."""

@@ -12,10 +12,10 @@ from typing import Any
 from ...admin.projects import data_home, folder_name
 from ...common.safe_text import printable
 from ...common.text_values import split_commas
-from ...common.userfiles import parse_toml, read_text
 from ...model.profile import is_floating, profile_option_for
 from ...node.option_error import OptionError
 from ...node.option_table import OPTIONS
+from ...node.options import own_content
 from ..description import CONFIG, Container, Script
 from .filesystem import ENABLED_PLUGINS, is_within
 from .images import BITNAMI_SCRIPTS
@@ -71,10 +71,12 @@ class _Translator:
         self._notes: list[str] = []
         self._ignored = broker.image.ignored
         self._toml: dict[str, Any] = {}
+        self._has_toml_file = False
         for config in self._explicit("config"):
-            with suppress(OSError, ValueError):  # `serve` reports an invalid file
-                table = parse_toml(read_text(config))
-                self._toml = {key.replace("-", "_"): value for key, value in table.items()}
+            with suppress(OSError, OptionError):  # `serve` reports an invalid file
+                if (table := own_content(config)) is not None:
+                    self._toml = {key.replace("-", "_"): value for key, value in table.items()}
+                    self._has_toml_file = True
 
     def _explicit(self, key: str) -> list[str]:
         """Return the values of an option from the command line, the environment or a TOML file."""
@@ -91,11 +93,9 @@ class _Translator:
             raise broker.problem
         options = self._options()
         scripts = self._scripts(services)
-        if self._explicit("config"):
+        if self._explicit("config") and not self._has_toml_file:
             image.files.remove(CONFIG)
             self._ignored.append(f"the files in {CONFIG}, which --config replaces")
-        if self._explicit("host") or self._explicit("map_host"):
-            image.keep_guest_local()
         host_names = broker.host_names()
         report = self._report(options, scripts)
         if scripts and image.flavour == "bitnami":

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ...node.container_view import VARIABLE, ContainerView
 from ...server.protocols import STANDARD_PORTS
-from ..description import Container, Mount
+from ..description import CONFIG, Container, Mount
 from ..rabbitmq_tools.launchers import TOOLS, install_wrappers
 from ..rabbitmq_tools.nodes import NodeDirectory
 from ..server_process import ServerHost
@@ -52,6 +52,7 @@ class LocalContainer:
         self._bin = self.files.root.with_suffix(".bin")
         self.view = ContainerView(
             root=self.files.root.as_posix(),
+            config=str(self.files.local(CONFIG)),
             paths=[*STANDARD_PATHS, *(each.target for each in self._mounts)],
             host_names=[each.lower() for each in container.host_names],
             ready_file=str(server.ready_file),

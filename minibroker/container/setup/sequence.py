@@ -10,7 +10,7 @@ from typing import Any
 
 from ...node.container_view import BROKER_FILE
 from ...node.option_error import OptionError
-from ...node.options import collect, is_own_file
+from ...node.options import collect, own_content
 from ..description import CONFIG, Container, Script
 from ..server_process import ServerHost
 from .container_files import DATA
@@ -42,7 +42,7 @@ def running_broker(
 def own_config_file(given: Mapping[str, Any]) -> str | None:
     """Return `--config` if it is MiniBroker's TOML file. Raises `OptionError` or `OSError`."""
     config = given["config"] or os.environ.get("MINIBROKER_CONFIG")
-    return config if config and is_own_file(config) else None
+    return config if config and own_content(config) is not None else None
 
 
 class Setup:

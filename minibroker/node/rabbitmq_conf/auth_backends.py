@@ -49,14 +49,19 @@ def translate(config: Configuration, plugins: Plugins) -> None:
         for key in config.keys(prefix):
             position, _, role = key.removeprefix(prefix).partition(".")
             positions.setdefault(position, {})[role] = key
-        chain, failures = [], []
+        chain, failures, last_usable = [], [], dict[str, int]()
         for position in sorted(positions, key=lambda each: (len(each), each)):
+            keys = positions[position]
             try:
-                chain.append(backends.entry(positions[position]))
+                chain.append(backends.entry(keys))
+                last_usable[backends.module(keys, 0)] = len(chain)
             except (_UnsupportedError, OptionError) as error:
-                failures.append((list(positions[position].values())[-1], error))
-        for key, failure in failures:
-            _leave_out(config, key, failure, None if chain else remedy)
+                failures.append((keys, len(chain), error))
+        for keys, place, failure in failures:
+            # A later entry would admit the same users, without this entry's authorization.
+            is_bypassed = last_usable.get(backends.module(keys, 0), 0) > place
+            is_harmless = chain and not is_bypassed
+            _leave_out(config, list(keys.values())[-1], failure, None if is_harmless else remedy)
         config.take_all(prefix)
         if chain:
             config.auth_backends[setting] = tuple(chain)
@@ -92,15 +97,19 @@ class _Backends:
         if not keys.keys() <= {"", *ROLES[0], *ROLES[1]}:
             raise _UnsupportedError
         pair = []
-        for half, (role, number) in enumerate(ROLES):
-            key = keys.get(role) or keys.get(number) or keys.get("") or next(iter(keys.values()))
-            found = self._named(self._config.entries[key].value, is_cached)
+        for half in range(len(ROLES)):
+            found = self._named(self.module(keys, half), is_cached)
             pair.append(found[half] if isinstance(found, tuple) else found)
         return pair[0] if pair[0] == pair[1] else (pair[0], pair[1])
 
-    def _named(self, module: str, is_cached: bool) -> Backend | tuple[Backend, Backend]:
-        name = module.removeprefix("rabbit_auth_backend_")
-        if module in INTERNAL:
+    def module(self, keys: dict[str, str], half: int) -> str:
+        """Return the short name of a position's module: 0 authenticates, and 1 authorizes."""
+        role, number = ROLES[half]
+        key = keys.get(role) or keys.get(number) or keys.get("") or next(iter(keys.values()))
+        return self._config.entries[key].value.removeprefix("rabbit_auth_backend_")
+
+    def _named(self, name: str, is_cached: bool) -> Backend | tuple[Backend, Backend]:
+        if name == "internal":
             return "internal"
         if name != "http" and (name != "cache" or is_cached):
             raise _UnsupportedError

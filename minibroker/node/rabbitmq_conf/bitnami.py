@@ -90,6 +90,8 @@ class BitnamiVariables:
 
     def entries(self) -> dict[str, Entry]:
         """Return the keys of the `rabbitmq.conf` that the image generates."""
+        if (hashed := self.get("HASHED_PASSWORD")).value and not self.get("PASSWORD").value:
+            raise OptionError(f"{hashed.location} is not supported; set {PREFIX}PASSWORD instead")
         user = self.get("USERNAME", "user")
         is_local = not self._is_on("MANAGEMENT_ALLOW_WEB_ACCESS")
         found = {

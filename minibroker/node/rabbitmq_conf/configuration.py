@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from ...common.process_memory import available_memory
 from ...server.protocols import ListenerProtocol
-from ...server.settings import NO_TIMEOUT
+from ...server.settings import NO_TIMEOUT, RANGES
 from ..accounts import DefaultUser
 from ..config import ServeConfig
 from ..option_error import OptionError
@@ -59,6 +60,11 @@ PROFILE_FLAGS = {
 }  # fmt: skip
 """The keys that change an attribute of the profile, with the attribute's value for `true`."""
 ALWAYS_PERMITTED = ("amqp_address_v1", "management_metrics_collection")
+SESSION_EXPIRY_UNITS = {
+    "mqtt.subscription_ttl": 1000,
+    "mqtt.max_session_expiry_interval_seconds": 1,
+}
+"""The key before RabbitMQ 3.13 and the current one, each with its units per second."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 
 type Table = dict[str, str]
@@ -212,6 +218,8 @@ def translate_general(config: Configuration) -> None:
         config.translate(key, "log-level", lambda level: LEVELS.get(level, level))
     _translate_cors(config)
     config.translate("handshake_timeout", "handshake-timeout", _seconds)
+    for key, per_second in SESSION_EXPIRY_UNITS.items():
+        config.translate(key, "mqtt-max-session-expiry", partial(_session_expiry, per_second))
     for name, keys in LIMITS.items():
         limits = {key: value for key in keys if (value := config.take(key)) is not None}
         finite = [key for key in limits if limits[key] != "infinity"]
@@ -272,3 +280,12 @@ def _seconds(milliseconds: str) -> str:
     if not milliseconds.isdecimal():
         raise ValueError("expected a number of milliseconds, or infinity")
     return f"{float(milliseconds) / 1000:f}"
+
+
+def _session_expiry(per_second: int, text: str) -> int:
+    longest = RANGES["mqtt_max_session_expiry"][1]
+    if text in {"infinity", "undefined"}:
+        return longest
+    if not text.isdecimal():
+        raise ValueError("expected a number, or infinity")
+    return min(int(text) // per_second, longest)

@@ -101,7 +101,7 @@ HARMLESS = (
     rf"{TLS_PREFIX}\.(honor_\w+_order|client_renegotiation|secure_renegotiate|reuse_sessions)",
     rf"{TLS_PREFIX}\.(bypass_pem_cache|backlog|hibernate_after|ssl_cert_login_from)",
     # MQTT and STOMP
-    r"mqtt\.(disconnect_on_unauthorized|subscription_ttl|max_session_expiry_interval_seconds)",
+    r"mqtt\.disconnect_on_unauthorized",
     r"mqtt\.(prefetch|sparkplug|retained_message_store\w*|login_timeout|durable_queue_type)",
     r"mqtt\.(mailbox_soft_limit|max_packet_size_\w+|topic_alias_maximum|message_interceptors\..+)",
     r"stomp\.(hide_server_info|login_timeout)",

@@ -38,7 +38,7 @@ from .conversion import MAX_TOPIC_SIZE, is_valid_filter, key_of, to_amqp
 from .memory import has_headroom
 from .queues import SESSION_QUEUES, queue_name
 from .sender import MAX_TOPIC_ALIASES
-from .session import MAX_SESSION_EXPIRY, Session, prepare_checks
+from .session import Session, prepare_checks
 from .subscriptions import Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
@@ -456,7 +456,7 @@ class MQTTConnection(ServerConnection):
         session = self._session
         if session.expiry:
             wanted = values.get("session_expiry", session.expiry)
-            session.expiry = min(wanted, MAX_SESSION_EXPIRY)
+            session.expiry = min(wanted, self.settings.mqtt_max_session_expiry)
         self.close_model()
         self.hang_up("closed by the client")
 

@@ -37,8 +37,6 @@ from .retained import RetainedMessages
 from .sender import Sender
 from .subscriptions import Subscription, Subscriptions
 
-MAX_SESSION_EXPIRY = 86_400
-"""Maximum session expiry in seconds (RabbitMQ's default)."""
 PREFETCH = 10
 """Maximum number of unacked live QoS 1 messages per client (RabbitMQ's `mqtt.prefetch`)."""
 WILL_QUEUE_GRACE = 60_000
@@ -89,10 +87,11 @@ class Session:
         self.connection = connection
         self.client_id = packet.client_id
         self._is_5 = packet.version == MQTT5
-        self.expiry = 0 if packet.clean else MAX_SESSION_EXPIRY
+        max_expiry = connection.settings.mqtt_max_session_expiry
+        self.expiry = 0 if packet.clean else max_expiry
         """Seconds for which the session is kept after the client disconnects."""
         if self._is_5:
-            self.expiry = min(packet.properties.get("session_expiry", 0), MAX_SESSION_EXPIRY)
+            self.expiry = min(packet.properties.get("session_expiry", 0), max_expiry)
         self._subscriptions = Subscriptions(self._is_5)
         self._names = [queue_name(name, self.client_id) for name in SESSION_QUEUES]
         self._queues: dict[int, BaseQueue] = {}

@@ -94,3 +94,17 @@ def test_a_volume_and_a_directory_of_the_user_keep_their_login(start, options, v
     start(SHOP, options, volumes).close()
     with start(SHOP | {"PASS": "second"}, options, volumes) as broker:
         assert logins(broker) == {"shop:first"}
+
+
+@pytest.mark.integration
+def test_a_toml_file_adds_to_the_configuration_of_the_compose_file(sh):
+    service = "{image: 'rabbitmq:4.2', volumes: ['./mq.conf:/etc/rabbitmq/rabbitmq.conf']}"
+    sh.write(
+        {
+            "shop/compose.yaml": f"services: {{mq: {service}}}",
+            "shop/mq.conf": "default_user = ann\nmanagement.path_prefix = /a",
+            "shop/own.toml": "management-prefix = '/b'",
+        }
+    )
+    assert sh.up("--config own.toml")["management"].endswith("/b")
+    assert [each.split()[0] for each in sh("users").splitlines()[1:]] == ["ann"]

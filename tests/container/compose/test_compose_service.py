@@ -211,10 +211,7 @@ def test_an_anonymous_data_volume_is_not_stored(project):
     assert project.translate().given["data"] is None
 
 
-@pytest.mark.parametrize(("options", "is_local"), [([], False), (["--host", "*"], True)])
-def test_an_exposed_broker_does_not_admit_guest_from_anywhere(project, options, is_local):
+@pytest.mark.parametrize("options", ["--host *", "--management *:15672", "--mqtt *:1883"])
+def test_an_exposed_broker_does_not_admit_guest_from_anywhere(project, options):
     project.broker()
-    (defaults,) = [
-        it for it in project.translate(*options).container.mounts if it.target == DEFAULTS
-    ]
-    assert (b"loopback_users" not in defaults.source) == is_local
+    assert b"loopback_users" not in project.files(*options.split())[DEFAULTS]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker
+from minibroker.server import ServerSettings
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5, Reason
 
@@ -90,6 +91,21 @@ def test_a_session_made_non_persistent_does_not_survive_a_restart(
     Device(broker, MQTT5).connect(clean=False)
     broker.close()
     broker = make_broker(data=tmp_path)
+    clock.advance("1s")
+    assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
+
+
+@pytest.mark.parametrize("seconds", [604_800, 315_360_000])
+def test_a_longer_maximum_keeps_a_session_beyond_a_day(
+    make_broker: Callable[..., Broker], clock: ManualClock, seconds: int
+) -> None:
+    broker = make_broker()
+    device = Device(broker, settings=ServerSettings(mqtt_max_session_expiry=seconds))
+    device.connect(clean=False)
+    device.subscribe("a")
+    device.drop()
+    clock.advance(f"{seconds - 1}s")
+    assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("1s")
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
 
