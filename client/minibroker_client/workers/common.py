@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Callable
+from contextvars import ContextVar
 
 from ..exceptions import ConnectionForced
 
@@ -20,6 +22,8 @@ GRACE = 2.0
 """Seconds for an orderly clean-up, after which a connection or process is ended regardless."""
 RETRY_INTERVAL = 5.0
 """Seconds before an operation that keeps failing is repeated, to avoid a tight loop."""
+stop_parent: ContextVar[Callable[[float | None], None] | None] = ContextVar("stop", default=None)
+"""During a job in a child process: the function that asks the worker to stop, with a timeout."""
 
 
 class NoRoomForQueue(ConnectionForced):

@@ -84,6 +84,7 @@ ACTIONS = {
     "models": lambda: models,
     "crash": lambda: fork() and os._exit(3),
     "lock": threading.Lock,
+    "stop": lambda: pool.stop() or "finished",
     "send": lambda: JobClient("memory://other").send("jobs", 1),
     "generator": lambda: (each for each in models),
     **{each.__name__: each for each in (terminate_fork, decline, hold_gil, trace_id)},

@@ -54,6 +54,12 @@ def call(broker):
         yield lambda *args, **options: rpc.call(*args, timeout=TIMEOUT, **options)
 
 
+def test_handler_in_a_child_can_stop_its_worker(start, call):
+    process = start("pool")
+    assert call("jobs", "stop") == "finished"
+    assert (finish(process), process.returncode) == ("", 0)
+
+
 def test_children_run_every_kind_of_handler(broker, start, call):
     process = start("traced")
     assert call("jobs", "pid") != process.pid

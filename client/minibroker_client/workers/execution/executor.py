@@ -19,6 +19,8 @@ class Executor(ABC):
 
     on_capacity: Callable[[int], None]
     """Receives the number of calls that can run at once, when it changes. Set it before `start`."""
+    on_stop: Callable[[float | None], None]
+    """Receives the timeout when a handler in a child process calls `stop`."""
     has_leftovers: bool = False
     """Whether a call that exceeded its time limit may have left threads or tasks behind."""
     healthy: bool = True
