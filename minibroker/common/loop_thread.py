@@ -79,8 +79,11 @@ class LoopThread:
         """Whether the loop rejects calls. It may still be cleaning up."""
         return self._runner.is_stopped
 
-    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
+    def call[T](self, coroutine: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
+        """Run a coroutine in the loop and return its result. Interrupting the wait cancels it.
+
+        So does the end of `timeout`, which raises `queue.Empty` even if the loop is blocked.
+        """
         runner = self._runner
         if runner.thread.ident == threading.get_ident() and runner.is_running():
             coroutine.close()
@@ -90,7 +93,7 @@ class LoopThread:
             if is_running := runner.is_running():
                 call_soon_unless_closed(runner.loop, runner.start_task, call)
             is_too_late = (runner.is_stopped or not is_running) and call.claim.acquire(False)
-            outcome = None if is_too_late else call.done.get()
+            outcome = None if is_too_late else call.done.get(timeout=timeout)
         except BaseException:
             # The interrupt can come anywhere above. Only the loop can see if the task has started.
             if runner.is_running():
