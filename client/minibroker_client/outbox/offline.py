@@ -10,7 +10,6 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
-from minibroker.common.advice import warn_user
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
 
@@ -51,13 +50,7 @@ class OfflineChannel:
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Accept a method for later, unless it needs a reply from the broker."""
         is_passive = isinstance(method, spec.ExchangeDeclare | spec.QueueDeclare) and method.passive
-        if isinstance(method, spec.QueueUnbind | spec.ExchangeUnbind):
-            # Sending it after the reconnect could make earlier buffered messages unroutable.
-            warn_user(
-                f"{name_of(method)} {method[0]!r} was not sent, because the broker is unreachable. "
-                "If the binding exists at the broker, unbind it again after reconnecting"
-            )
-        elif type(method) not in _DEFERRED or is_passive:
+        if type(method) not in _DEFERRED or is_passive:
             raise _unreachable(name_of(method), next(iter(method), ""))
         if isinstance(method, spec.QueueDeclare):
             if not method.queue:
@@ -117,5 +110,6 @@ OFFLINE = OfflineConnection()
 
 def _unreachable(operation: str, name: object) -> RecoverableConnectionError:
     return RecoverableConnectionError(
-        f"{operation} {name!r} requires a connection, but the broker is unreachable"
+        f"{operation} {name!r} requires a connection, but the broker is unreachable: call "
+        "ensure_connection() first"
     )

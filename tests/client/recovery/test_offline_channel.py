@@ -15,7 +15,7 @@ from minibroker.wire.amqp.spec import (
     QueueUnbind,
     TxCommit,
 )
-from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError, UsageWarning
+from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError
 from minibroker_client.outbox.offline import OfflineChannel
 
 
@@ -49,8 +49,8 @@ def test_operations_that_need_the_broker_raise() -> None:
 
 
 @pytest.mark.parametrize("unbind", [QueueUnbind, ExchangeUnbind])
-def test_an_unbind_warns_that_it_is_not_sent(unbind) -> None:
-    with pytest.warns(UsageWarning, match="unbind 'to' was not sent"):
+def test_an_unbind_requires_the_broker(unbind) -> None:
+    with pytest.raises(RecoverableConnectionError, match=r"unbind 'to'.*ensure_connection"):
         OfflineChannel().call(unbind("to", "from", "key"))
 
 
