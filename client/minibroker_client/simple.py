@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 __all__ = ["SimpleBase", "SimpleBuffer", "SimpleQueue"]
 
+STANDARD_EXCHANGE_TYPES = frozenset({"direct", "fanout", "headers", "topic"})
+"""A plugin's exchange also returns the messages that it delays or deliberately filters out."""
 
 _gc_phases = OrderedDict.fromkeys(("start", "stop"))
 """The garbage collector's phases, ordered so that the current phase is last."""
@@ -333,7 +335,7 @@ class SimpleQueue(SimpleBase):
             routing_key=queue.routing_key or (queue.name if _uses_default_exchange(queue) else ""),
             compression=compression,
         )
-        if producer.exchange.type in {"direct", "fanout", "topic"}:  # others may filter or delay
+        if producer.exchange.type in STANDARD_EXCHANGE_TYPES:
             producer._own = producer.exchange.name, producer.routing_key, queue.name
         super().__init__(channel, producer, consumer, self.no_ack if no_ack is None else no_ack)
 

@@ -13,7 +13,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue, aio
 from minibroker_client.common import itermessages
-from minibroker_client.exceptions import ContentDisallowed, NotFound
+from minibroker_client.exceptions import ContentDisallowed, MessageReturned, NotFound
 from minibroker_client.simple import SimpleQueue
 
 if TYPE_CHECKING:
@@ -254,3 +254,16 @@ def test_consumers_of_earlier_waits_leave_no_state_behind(connection: Connection
             with pytest.raises(simple.Empty):
                 simple.get(timeout=0)
         assert len(simple.consumer._ack_on_read_tags) <= 1
+
+
+def test_put_through_a_headers_exchange_reaches_its_queue_or_raises(connection: Connection) -> None:
+    queue = Queue("pdf", Exchange("files", "headers"), binding_arguments={"format": "pdf"})
+    with connection.SimpleQueue(queue) as files, connection.clone() as other:
+        other.default_channel.delete_queue("pdf")
+        files.put("a.pdf", headers={"format": "pdf"})
+        connection.wait_for_confirms()
+        assert files.get_nowait().payload == "a.pdf"
+        files.put("b.png", headers={"format": "png"}, mandatory=False)
+        with pytest.raises(MessageReturned):  # noqa: PT012 -- either call may raise
+            files.put("c.png", headers={"format": "png"})
+            connection.wait_for_confirms()
