@@ -277,6 +277,7 @@ class Publisher:
             )
         if self.unconfirmed is not None:
             self.unconfirmed.wait(outstanding, timeout, timeout)
+            self.unconfirmed.check_other_threads(is_complete=not outstanding)
         channel, raw = self._channel, self._channel._transport
         if channel._transactional or (raw.closed and self.unconfirmed is not None):
             return

@@ -57,6 +57,15 @@ _awaiting_confirms: set[UnconfirmedPublishes] = set()
 """Keeps unclosed connections alive: closing a socket with unread confirms discards its output."""
 
 
+class _PublishingThread(threading.local):
+    """A thread's view of a channel that it may share with other threads."""
+
+    reports: int | None = None
+    """The channel's count of reported errors when this thread began to publish. `None` if the
+    thread has not published since its last wait.
+    """
+
+
 class UnconfirmedPublishes:
     """One channel's unconfirmed messages, across all of its transport channels. Thread-safe."""
 
@@ -77,6 +86,9 @@ class UnconfirmedPublishes:
         """The messages to send again, ahead of any new ones."""
         self._returns: deque[Returned] = deque()
         self._failures: list[tuple[MiniBrokerClientError, FailedMessage]] = []
+        self._reports = 0
+        self._last_reported: MiniBrokerClientError | None = None
+        self._thread = _PublishingThread()
         self._lock = threading.RLock()
         """Held while a message moves to `_failures` or `_backlog`. Never held during a wait."""
         self._is_constructed = True
@@ -101,6 +113,8 @@ class UnconfirmedPublishes:
         if monotonic() >= self._next_read or raw.closed or raw.publish_tracker.nacked:
             self._before_send(message, timeout)
             raw, sent = self._current
+        if self._thread.reports is None:
+            self._thread.reports = self._reports
         sent[raw.publish(exchange, routing_key, body, record, mandatory, timeout)] = message
         self._size += len(body)
         if not self.is_held:
@@ -299,8 +313,9 @@ class UnconfirmedPublishes:
                 failed = failed_message("rejected", *content)
                 self._failures.append((returned_error(returned), failed))
             failures, self._failures = self._failures, []
-        if not failures:
-            return None
+            if not failures:
+                return None
+            self._count_report(failures[0][0])
         error, messages = failures[0][0], [message for _, message in failures]
         if isinstance(error, MessageNacked):
             reasons = [str(each) for each, _ in failures if isinstance(each, MessageNacked)]
@@ -315,9 +330,35 @@ class UnconfirmedPublishes:
         """Remove and return the messages that were lost to the error which a publish has raised."""
         self._collect(*self._current)
         with self._lock:
-            lost = [each for _, each in self._failures if each.state == "unknown"]
+            lost = [each for each in self._failures if each[1].state == "unknown"]
             self._failures = [each for each in self._failures if each[1].state != "unknown"]
-        return lost
+            if lost:
+                self._count_report(lost[0][0])
+        return [message for _, message in lost]
+
+    def _count_report(self, error: MiniBrokerClientError) -> None:
+        """Record that this thread receives an error, which may concern other threads' messages."""
+        self._reports, self._last_reported = self._reports + 1, copy(error)
+        if self._thread.reports is not None:
+            self._thread.reports = self._reports if self else None
+
+    def check_other_threads(self, is_complete: bool) -> None:
+        """Raise if another thread has received an error since this thread began to publish.
+
+        `is_complete` is whether this thread has waited for all of its messages.
+        """
+        reports, current = self._thread.reports, self._reports
+        if reports is None:
+            return
+        self._thread.reports = None if is_complete else current
+        if reports != current and self._last_reported is not None:
+            error = copy(self._last_reported)
+            error._is_final = True
+            error._earlier = (
+                " (another thread has received the failed_messages, which may include this "
+                "thread's. Give each thread its own channel to keep their errors apart)"
+            )
+            raise error
 
     # -- Waiting
 
@@ -386,6 +427,7 @@ class UnconfirmedPublishes:
             sent.clear()
             self._backlog.clear()
             other = self._take_error()
+            self._thread.reports = None
         self._release()
         messages = [
             *(error.failed_messages if error else ()),

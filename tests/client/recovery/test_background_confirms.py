@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 
@@ -225,6 +226,20 @@ def test_threads_that_share_a_channel_lose_nothing_through_cuts(connection, prox
         each.join(TIMEOUT)
     connection.wait_for_confirms(timeout=TIMEOUT)
     assert set(stored(real_broker)) == set(range(900))
+
+
+def test_a_wait_raises_although_another_thread_has_received_the_error(connection, publish):
+    with ThreadPoolExecutor(1) as other, ThreadPoolExecutor(1) as finished:
+        finished.submit(lambda: publish(0) or connection.wait_for_confirms()).result()
+        publish(1, routing_key="odrers")
+        received = other.submit(connection.wait_for_confirms).exception()
+        assert [each.message.payload for each in received.failed_messages] == [1]
+        with pytest.raises(MessageReturned, match="another thread") as raised:
+            connection.wait_for_confirms()
+        assert failed(raised) == []  # the other thread repeats them
+        connection.wait_for_confirms()
+        for thread in (other, finished):
+            thread.submit(connection.wait_for_confirms).result()
 
 
 def test_closing_ends_another_threads_publishing_without_a_loss(connection, publish, real_broker):
