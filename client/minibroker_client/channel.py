@@ -248,6 +248,10 @@ class Channel:
                 self.ack = partial(self._reopen_and_call, "ack")
                 self.nack = partial(self._reopen_and_call, "nack")
                 self.reject = partial(self._reopen_and_call, "reject")
+            elif self._transactional:
+                self.ack = partial(self._transactions.settle, to.ack)
+                self.nack = partial(self._transactions.settle, to.nack)
+                self.reject = partial(self._transactions.settle, to.reject)
             else:
                 self.ack, self.nack, self.reject = to.ack, to.nack, to.reject
         if lifecycle.consumers.missing and state is ChannelState.OPEN:
@@ -306,7 +310,11 @@ class Channel:
         raw = self._usable_transport
         if isinstance(method, spec.QueueDeclare | spec.ExchangeDeclare) and method.passive:
             self._publisher.wait_before_probe()
-        reply = raw.call(method)
+        try:
+            reply = raw.call(method)
+        except TRANSPORT_ERRORS:
+            self._transactions.on_error()
+            raise
         self._lifecycle.record(method, reply)
         if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
             self._client.declared_entities.clear()
@@ -596,8 +604,8 @@ class Channel:
         """Commit the publishes and acknowledgements of the current transaction (`tx.commit`).
 
         Raises:
-            ConnectionLost: Some publishes were lost in a reconnect that raised no error (through
-                `recover`, a retry or the outbox). The transaction is rolled back.
+            ConnectionLost: Some publishes were lost in a reconnect that raised no error. The
+                transaction is rolled back.
             PreconditionFailed: An error closed the channel after some of the publishes. The
                 transaction is rolled back. After such an error, `tx_rollback` starts a new one.
         """
@@ -714,7 +722,11 @@ class Channel:
         """
         if self._lifecycle.state is _FAILED:
             self._reopen()
-        fetched = self._transport.get(queue, no_ack)
+        try:
+            fetched = self._transport.get(queue, no_ack)
+        except TRANSPORT_ERRORS:
+            self._transactions.on_error()
+            raise
         if fetched is None:
             return None
         build = SettledMessage if no_ack else ReceivedMessage

@@ -331,9 +331,9 @@ class Connection:
         Raises:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
             RecoverableConnectionError: The connection was closed, before or during the call.
-            ConsumerCancelled: The broker has cancelled the connection's last consumer, which has no
-                `on_cancel`. This is raised once, and not if this connection deleted the queue. It
-                is also raised if the broker has rejected any such consumer during recovery.
+            ConsumerCancelled: The broker has cancelled a consumer that has no `on_cancel`, or has
+                rejected it during recovery. This is raised once, and not if this connection deleted
+                the queue.
             RecoveryIncomplete: The broker rejected a declaration during recovery.
             OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.
         """
@@ -355,6 +355,7 @@ class Connection:
                 engine.explain_discards(error)
                 raise  # these are retried only if a connection attempt has raised them
             if is_open(transport or lifecycle.transport) or lifecycle.closed or not engine.recovers:
+                engine.on_drain_error(lifecycle)
                 raise
             engine.recover_and_drain(lifecycle, error, timeout)
         if lifecycle.lost_consumers:

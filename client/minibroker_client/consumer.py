@@ -28,9 +28,11 @@ from .queue import Queue
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
+from .transport.steps import run
 
 if TYPE_CHECKING:
     from .connection import Connection
+    from .transport.stream_positions import StreamPosition
 
 logger = logging.getLogger(__name__)
 _new = object.__new__
@@ -116,6 +118,10 @@ class Consumer:
         """The messages that a pull-style API has not read yet, and those that failed to decode."""
         self._ack_on_read_tags: set[str] = set()
         """The tags of consumers that emulate auto-ack by acking each message when it is read."""
+        self._positions: dict[str, StreamPosition] = {}
+        """The consumer's position in each of its streams."""
+        self._resume_at: dict[str, StreamPosition] = {}
+        """The positions of the consumers that this one replaces when it starts."""
         self._failed = False
         """Whether the `with` block is exiting because of an exception."""
         given = (queues,) if isinstance(queues, Queue) else queues or ()
@@ -169,6 +175,8 @@ class Consumer:
         # Cancel on the old channel, which may still be open or be restored later.
         self._stop_consuming()
         self._channel = channel
+        self._resume_at = {name: each for name, each in self._positions.items() if name in active}
+        run(channel._lifecycle.check_streams(self._resume_at))
         self._queues = _by_name(queue.bind(channel) for queue in self._queues.values())
         if self.auto_declare:
             self.declare()
@@ -237,13 +245,19 @@ class Consumer:
         receive = self._receiver(no_ack)
         if trace_hooks.tracer is not None and not self._is_pulled:
             receive = trace_hooks.tracer.trace_receiver(receive, self.channel)
+        arguments = arguments or queue.consumer_arguments
+        if (earlier := self._resume_at.get(queue.name)) is not None:
+            arguments = earlier.hand_over(arguments)
         tag = self.channel.consume(
             queue.name,
             receive,
             tag=f"{self.tag_prefix or 'ctag'}{next(self._tags)}",
             no_ack=no_ack,
-            arguments=arguments or queue.consumer_arguments,
+            arguments=arguments,
         )
+        self._resume_at.pop(queue.name, None)
+        if (started := self.channel._consumers.get(tag)) and started.position:
+            self._positions[queue.name] = started.position
         self._active[queue.name] = tag, no_ack
         if self._ends_quietly:
             self.channel._lifecycle.consumers.allow_quiet_end(tag)

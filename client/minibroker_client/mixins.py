@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from minibroker.common.signals import reraise_interrupt
 
@@ -21,8 +21,12 @@ from .exceptions import ConnectionLost, ConsumerCancelled, MiniBrokerClientError
 from .message import Message
 from .producer import Producer
 from .transport.deadlines import ReplyDeadline
+from .transport.steps import run
 from .utils.limits import TokenBucket
 from .utils.objects import cached_property
+
+if TYPE_CHECKING:
+    from .transport.stream_positions import StreamPosition
 
 __all__ = ["ConsumerMixin", "ConsumerProducerMixin"]
 
@@ -45,6 +49,8 @@ class ConsumerMixin:
     should_stop: bool = False
     sleep: Callable[[float], object] = staticmethod(time.sleep)
     monotonic: Callable[[], float] = staticmethod(time.monotonic)
+    _stream_positions: dict[str, StreamPosition] | None = None
+    """Where `run` resumes reading streams after it has replaced the consumers."""
 
     @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def get_consumers(
@@ -92,7 +98,10 @@ class ConsumerMixin:
         """Run before each wait for an event. Does nothing by default."""
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        """Handle a message that cannot be decoded. By default, log it and ack it.
+        """Handle a message that cannot be decoded. By default, log it and reject it.
+
+        The broker then dead-letters the message, or drops it if the queue has no dead-letter
+        exchange.
 
         Args:
             message: The undecodable message.
@@ -102,7 +111,8 @@ class ConsumerMixin:
             "Can't decode message body: %r (type:%r encoding:%r raw:%r)",
             exc, message.content_type, message.content_encoding, message.body,
         )  # fmt: skip
-        message.ack()
+        if not message.acknowledged:
+            message.reject()
 
     def on_connection_error(self, exc: BaseException, interval: float) -> None:
         """Handle a failed connection attempt. By default, log a warning.
@@ -150,14 +160,21 @@ class ConsumerMixin:
             _tokens: The number of `restart_limit` tokens that each start uses.
             **kwargs: Arguments for `consume`.
         """
+        self._stream_positions = {}
+        try:
+            self._run_with_restarts(_tokens, kwargs)
+        finally:
+            self._stream_positions = None
+
+    def _run_with_restarts(self, tokens: float, options: dict[str, Any]) -> None:
         limit = self.restart_limit
         errors = self.connection.connection_errors + self.connection.channel_errors
         while not self.should_stop:
-            if not limit.can_consume(_tokens):
-                self.sleep(limit.expected_time(_tokens))
+            if not limit.can_consume(tokens):
+                self.sleep(limit.expected_time(tokens))
                 continue
             try:
-                for _ in self.consume(limit=None, **kwargs):
+                for _ in self.consume(limit=None, **options):
                     pass
             except ConsumerCancelled:
                 logger.warning("A consumer was cancelled by the broker, starting again")
@@ -260,13 +277,17 @@ class ConsumerMixin:
             `(connection, channel, consumers)`.
         """
         with self.establish_connection() as connection:
+            positions = {} if self._stream_positions is None else self._stream_positions
             self.on_connection_revived()
             channel = connection.default_channel
+            run(channel._lifecycle.check_streams(positions))
             make = partial(Consumer, channel, on_decode_error=self.on_decode_error)
             consumers = self.get_consumers(make, channel)
             with ExitStack() as stack:
                 for consumer in consumers:
+                    consumer._resume_at = dict(positions)
                     stack.enter_context(consumer)
+                    positions.update(consumer._positions)
                 yield connection, channel, consumers
                 for consumer in consumers:
                     # A stopping worker must not be called with more messages.
@@ -344,8 +365,6 @@ class ConsumerProducerMixin(ConsumerMixin):
 
 def _drain(connection: Connection, timeout: float) -> None:
     """Handle one event. Raise a connection error only if the mixin must replace the connection."""
-    lifecycle = connection._engine.lifecycle
-    lifecycle.require_all_consumers(True)
     try:
         connection.drain_events(timeout=timeout)
     except OperationalError as error:
@@ -353,5 +372,3 @@ def _drain(connection: Connection, timeout: float) -> None:
             raise
         # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
         raise ConnectionLost(str(error)) from error
-    finally:
-        lifecycle.require_all_consumers(False)

@@ -38,11 +38,12 @@ def assert_idle(connection):
 
 
 @pytest.mark.parametrize("recover", [False, True])
-def test_cancel_of_the_last_consumer_is_raised_once(url, operator, recover):
+def test_each_cancel_is_raised_once(url, operator, recover):
     with Connection(url, transport_options={"recover": recover}) as connection:
         connection.Consumer([ORDERS, MAIL], on_message=print).consume()
         operator.delete_queue("mail")
-        connection.drain_events(timeout=TIMEOUT)
+        with pytest.raises(ConsumerCancelled, match="queue 'mail'"):
+            connection.drain_events(timeout=TIMEOUT)
         assert_idle(connection)
         operator.delete_queue("orders")
         with pytest.raises(ConsumerCancelled, match="queue 'orders'") as raised:
@@ -65,12 +66,6 @@ def test_ensure_restarts_a_cancelled_consumer(connection, operator):
     assert [each.body for each in received] == [b"7"]
 
 
-def with_another_consumer(connection, operator):
-    connection.Consumer(ORDERS, on_message=print).consume()
-    connection.channel().Consumer(MAIL, on_message=print).consume()
-    operator.delete_queue("orders")
-
-
 def with_on_cancel(connection, operator):
     ORDERS(connection).declare()
     ORDERS(connection).consume(callback=print, on_cancel=str)
@@ -91,9 +86,7 @@ def of_a_simple_queue(connection, operator):
     return simple
 
 
-@pytest.mark.parametrize(
-    "cancel", [with_another_consumer, with_on_cancel, deleted_by_its_connection, of_a_simple_queue]
-)
+@pytest.mark.parametrize("cancel", [with_on_cancel, deleted_by_its_connection, of_a_simple_queue])
 def test_other_cancels_are_no_error(connection, operator, cancel):
     _owner = cancel(connection, operator)
     connection.drain_events(timeout=TIMEOUT)

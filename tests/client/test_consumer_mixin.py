@@ -122,7 +122,7 @@ def test_an_os_error_is_suppressed_only_if_should_stop_is_set(
     assert list(worker.consume()) == []
 
 
-def test_an_undecodable_message_is_logged_and_acked(
+def test_an_undecodable_message_is_logged_and_removed(
     connection: Connection, worker: Worker, caplog: pytest.LogCaptureFixture
 ) -> None:
     connection.default_channel.publish("", "q", b"{", {"content_type": "application/json"})
@@ -224,3 +224,13 @@ def test_a_subclass_can_override_restart_limit_and_create_connection(
     assert own.bodies == ["break", "stop"]
     assert own.events.count("made") == 2
     assert not any(each.startswith("slept") for each in own.events)
+
+
+def test_an_undecodable_message_is_dead_lettered(connection: Connection, worker: Worker) -> None:
+    queue = Queue("typed", dead_letter_exchange="", dead_letter_routing_key="dead")
+    Queue("dead")(connection).declare()
+    worker.get_consumers = lambda make, _: [make(queue, callbacks=[worker.on_task])]
+    Producer(connection).publish(b"{", "typed", content_type="application/json", declare=[queue])
+    Producer(connection).publish("stop", "typed")
+    worker.run()
+    assert connection.default_channel.get("dead").body == b"{"

@@ -50,7 +50,6 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     """The consumers that the broker has ended, until `drain_events` has checked them."""
     has_returns = False
     """Whether a message was returned since `drain_events` last checked."""
-    _requires_all = False
 
     def __init__(self) -> None:
         super().__init__(BLOCKING)
@@ -73,10 +72,6 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
         for each in list(self.unconfirmed):
             each.check_returns()
 
-    def require_all_consumers(self, is_required: bool) -> None:
-        """Set whether the loss of any consumer is an error, as it is for a `ConsumerMixin`."""
-        self._requires_all = is_required
-
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
         """Record the end of a consumer for `report_lost_consumers`."""
         self.lost_consumers += (consumer,)
@@ -84,10 +79,7 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
             self.on_consumers_interrupted()
 
     def report_lost_consumers(self) -> None:
-        """Raise `ConsumerCancelled` once for the consumers that recovery could not restore.
-
-        A cancellation by the broker is raised only if no consumer is left or all are required.
-        """
+        """Raise `ConsumerCancelled` once for the consumers that the broker has ended."""
         lost, self.lost_consumers = self.lost_consumers, ()
         if rejected := [
             each for each in lost if each.rejection and not self.is_consumed(each.queue)
@@ -97,9 +89,10 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
                 f"the broker rejected {len(rejected)} consumers during recovery ({listed}). "
                 "Declare the queue and start the consumer again"
             )
-        if lost and (self._requires_all or not self.consumers()):
+        if cancelled := [each.queue for each in lost if not each.rejection]:
+            listed = ", ".join(map(repr, dict.fromkeys(cancelled)))
             raise ConsumerCancelled(
-                f"the broker cancelled the consumer of queue {lost[-1].queue!r}, which may have "
+                f"the broker cancelled the consumer of queue {listed}, which may have "
                 "been deleted. Declare the queue and start the consumer again"
             )
 
@@ -256,8 +249,12 @@ class Engine:
             if not policy.inherits_limits:
                 retry = replace(retry, max_retries=policy.max_retries)
         if not retry.specified(*LIMITS) and self.scope.end is None:
-            each = self.connection.parameters.connect_timeout
-            retry = replace(retry, connect_retries_timeout=each and each * self.url_count)
+            parameters = self.connection.parameters
+            if parameters.is_shared_directory:  # one attempt waits for its broker to start
+                retry = replace(retry, max_retries=0)
+            else:
+                each = parameters.connect_timeout
+                retry = replace(retry, connect_retries_timeout=each and each * self.url_count)
         self.connect(retry)
 
     def reconnect_for_retry(self, policy: RetryPolicy, retries: int) -> None:
@@ -298,8 +295,6 @@ class Engine:
             lifecycle.raise_if_closed()
             if lifecycle.connected:
                 return
-            if not (self.recovers or self.connection.buffer is not None or self.is_retrying()):
-                lifecycle.discard_transactions()
             self.connection.declared_entities.clear()
             self._establish(lifecycle, self.dial(timeout))
 
@@ -379,6 +374,10 @@ class Engine:
         """Return whether this thread's current call is retried if it fails."""
         return self.scope.policy is not None
 
+    def raises_losses(self) -> bool:
+        """Return whether a connection error in this thread's call reaches the application."""
+        return not (self.recovers or self.connection.buffer is not None or self.is_retrying())
+
     def time_left(self) -> float | None:
         """Return the seconds until the deadline of this thread's current call, if it has one."""
         return (
@@ -398,6 +397,11 @@ class Engine:
         """Add a note to a timeout if a `memory://` broker has discarded the awaited messages."""
         if (transport := self.lifecycle.transport) is not None:
             transport.explain_discards(error, queue)
+
+    def on_drain_error(self, lifecycle: Lifecycle) -> None:
+        """Start new transactions for the consumers, if the application learns of their loss."""
+        if self.raises_losses():
+            lifecycle.discard_transactions()
 
     def prepare_to_drain(
         self, lifecycle: Lifecycle, timeout: float | None = None

@@ -187,6 +187,7 @@ class Puller:
             except TRANSPORT_ERRORS as error:
                 reraise_interrupt()
                 if not self._is_handled_by_draining(error):
+                    channel._transactions.on_error()
                     raise
             if fetched is None:
                 end = end or (None if timeout is None else monotonic() + timeout)

@@ -90,6 +90,23 @@ class Transactions:
             raise
         transaction.record_publish(target)
 
+    def on_error(self) -> None:
+        """Start a new transaction if the error that a call is raising reports a connection loss.
+
+        After a loss that no call has raised, the next commit fails instead.
+        """
+        channel = self._channel
+        if channel._transport.lost and channel._client._engine.raises_losses():
+            channel._lifecycle.transaction.discard()
+
+    def settle(self, call: Callable[..., None], *args: Any, **named: Any) -> None:
+        """Call `ack`, `nack` or `reject` within the transaction."""
+        try:
+            call(*args, **named)
+        except TRANSPORT_ERRORS:
+            self.on_error()
+            raise
+
     def end(self, commit: bool) -> None:
         """Commit or roll back."""
         run(self._channel._lifecycle.transaction.end(lambda call: call(self._target()), commit))

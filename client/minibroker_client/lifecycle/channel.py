@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from minibroker.wire.amqp import spec
 
-from ..exceptions import ChannelException, RecoverableConnectionError
+from ..exceptions import ChannelException, NotFound, RecoverableConnectionError
 from ..transport.base import Arguments, Delivery, Listener
 from ..transport.publishes import PublishTracker
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
@@ -28,6 +28,9 @@ from .deliveries import DeliveryBuffer
 from .named_queues import redeclarations
 from .reply_texts import is_queue_unavailable
 from .transaction import Transaction
+
+if TYPE_CHECKING:
+    from ..transport.stream_positions import StreamPosition
 
 
 class ChannelState(Enum):
@@ -373,6 +376,13 @@ class ChannelLifecycle:
         finally:
             await resolve(channel.close())
         return None
+
+    async def check_streams(self, positions: dict[str, StreamPosition]) -> None:
+        """Reset the positions in deleted streams. Call this before declaring the streams again."""
+        for name, position in positions.items():
+            error = await self.rejection_of(spec.QueueDeclare(name, passive=True))
+            if isinstance(error, NotFound) and not is_queue_unavailable(error):
+                position.on_stream_deleted()
 
     def can_declare_again(self, exchange: str, routing_key: str) -> bool:
         """Return whether the application has described the queue of a returned message."""

@@ -270,6 +270,7 @@ class ConnectionLifecycle[T: ConnectionIO]:
             raise
 
     def discard_transactions(self) -> None:
-        """Forget the transactions that were lost, because the application knows of the loss."""
-        for channel in self.interrupted_channels():
-            channel.transaction.discard()
+        """Forget the lost transactions of the channels that have consumers."""
+        for channel in self.channels():
+            if channel.consumers.active and channel.transport.lost:
+                channel.transaction.discard()

@@ -6,7 +6,8 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 from minibroker.common.interrupts import interruptible
 from minibroker.common.signals import is_interrupt, suppress_errors
@@ -26,6 +27,9 @@ from .deliveries import DeliveryBuffer
 from .policy import RecoveryPolicy
 from .reply_texts import is_queue_unavailable
 from .topology import Topology
+
+if TYPE_CHECKING:
+    from ..transport.stream_positions import StreamPosition
 
 logger = logging.getLogger(__name__)
 type Prefetch = tuple[spec.BasicQos, ...]
@@ -67,8 +71,8 @@ class StartedConsumer:
     arguments: Arguments
     prefetch: Prefetch
     """The prefetch limits that were in effect when the consumer was first started."""
-    offsets: deque[int] | None = None
-    """For a stream, the offsets of the latest deliveries, as many as can be unacked."""
+    position: StreamPosition | None = None
+    """Where the consumer resumes, if it reads a stream."""
     is_unavailable: bool = False
     """Whether declaring the queue has just failed because its cluster node is down."""
     was_cancelled: bool = False
@@ -89,23 +93,22 @@ class StartedConsumer:
         """Record the position of a stream consumer from now on, because the broker does not."""
         declared = topology.queues.get(self.queue)
         is_stream = declared is not None and declared.arguments.get("x-queue-type") == "stream"
-        if not (is_stream or STREAM_OFFSET in (self.arguments or ())):
-            return
-        callback, offsets = self.callback, deque[int](maxlen=self.limit)
+        if is_stream or STREAM_OFFSET in (self.arguments or ()):
+            from ..transport.stream_positions import StreamPosition  # noqa: PLC0415 -- streams only
 
-        def record_offset(delivery: Delivery) -> None:
-            offset = (delivery.message.properties.headers or {}).get(STREAM_OFFSET)
-            if isinstance(offset, int):
-                offsets.append(offset)
-            callback(delivery)
+            self.position = StreamPosition(self.arguments, self.limit)
+            self.callback = partial(self.position.record, self.callback)
 
-        self.callback, self.offsets = record_offset, offsets
+    def on_queue_deleted(self) -> None:
+        """Record that the queue is gone, so that its offsets no longer apply."""
+        if self.position is not None:
+            self.position.on_stream_deleted()
 
-    def start(self, channel: ChannelIO, tag: str) -> MaybeAwaitable[str]:
-        """Send `basic.consume`. A stream resumes at the oldest message that may be unacked."""
+    def start(self, channel: ChannelIO, tag: str, resume: bool = False) -> MaybeAwaitable[str]:
+        """Send `basic.consume`. With `resume`, a stream consumer continues from its position."""
         arguments = self.arguments
-        if self.offsets:
-            arguments = {**(arguments or {}), STREAM_OFFSET: min(self.offsets)}
+        if resume and self.position is not None:
+            arguments = self.position.resume(arguments)
         return channel.consume(
             self.queue, self.callback, tag=tag, no_ack=self.no_ack, exclusive=self.exclusive,
             arguments=arguments,
@@ -242,6 +245,7 @@ class Consumers:
         """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
         if (consumer := self.active.get(tag)) is not None:
             consumer.was_cancelled = True
+            consumer.on_queue_deleted()
         self.drop(tag)
         callback = self.cancel_callbacks.pop(tag, None)
         if callback is not None:
@@ -321,7 +325,7 @@ class Consumers:
         consumer = self.active[tag]
         await change_prefetch(channel, prefetch, consumer.prefetch)
         try:
-            await resolve(consumer.start(channel, tag))
+            await resolve(consumer.start(channel, tag, resume=True))
         except ChannelException as error:
             self._on_rejected(tag, consumer, error)
             return False
@@ -333,8 +337,7 @@ class Consumers:
     def _on_rejected(self, tag: str, consumer: StartedConsumer, error: ChannelException) -> None:
         is_unavailable = is_queue_unavailable(error)
         if isinstance(error, NotFound) and not is_unavailable:
-            if consumer.offsets:
-                consumer.offsets.clear()
+            consumer.on_queue_deleted()
             is_auto_delete = self._scope.topology.is_auto_delete((True, consumer.queue))
             if is_auto_delete and consumer.redeclarations < MAX_REDECLARATIONS:
                 consumer.redeclarations += 1

@@ -189,10 +189,10 @@ class Replay:
         """Declare a queue, update its consumers, and return its possibly new name."""
         consumers, unavailable = self._consumers.get(name, []), self._rejections.unavailable
         unavailable.discard(name)
-        positions = [each.offsets for each in consumers if each.offsets]
-        if positions and not await self._has_queue(name) and name not in unavailable:
-            for offsets in positions:  # the stream is gone, and the new one starts at offset 0
-                offsets.clear()
+        is_stream = any(each.position is not None for each in consumers)
+        if is_stream and not await self._has_queue(name) and name not in unavailable:
+            for consumer in consumers:
+                consumer.on_queue_deleted()
         declared = await self._declare(queue)
         is_rejected = isinstance(declared, ChannelException)
         new_name: str = name if is_rejected else declared.queue

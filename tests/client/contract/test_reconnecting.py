@@ -178,6 +178,22 @@ def test_a_stream_consumer_resumes_unless_the_stream_was_recreated(
     assert got[3:] == ([b"3"] if is_recreated else [b"2", b"3"])
 
 
+@pytest.mark.needs(lease=False)
+@pytest.mark.parametrize("arguments", [None, {"x-stream-offset": "next"}])
+def test_an_idle_stream_consumer_receives_the_messages_of_an_outage(
+    endpoint, recovering, arguments
+):
+    channel, got = recovering.channel(), []
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
+    channel.qos(1)
+    channel.consume("q", acking(got), arguments=arguments)
+    with recovering.outage():
+        endpoint.fill("q", [b"during"])
+    endpoint.fill("q", [b"after"])
+    recovering.run_until(lambda: b"after" in got)
+    assert got == [b"during", b"after"]
+
+
 @pytest.mark.sample(2)
 @pytest.mark.core
 def test_an_unacked_message_is_redelivered_and_its_late_ack_fails(

@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.mixins import ConsumerMixin
 from minibroker_client.network.protocol.channel import ProtocolChannel
 
-from ...support.waiting import TIMEOUT
+from ...support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -188,6 +188,46 @@ def test_a_new_transaction_starts_after_a_reported_connection_loss(proxy, option
         channel.publish("", "q", b"anew")
         channel.tx_commit()
         assert channel.purge_queue("q") == 1
+
+
+@pytest.mark.parametrize("reconnect", ["ensure_connection", "connect", "channel"])
+def test_a_reconnect_does_not_commit_half_of_a_transaction(broker, reconnect):
+    with Connection(broker) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.tx_select()
+        channel.publish("", "q", b"lost")
+        connection.collect()
+        getattr(connection, reconnect)()
+        channel.publish("", "q", b"second half")
+        with pytest.raises(RecoverableConnectionError, match="during the transaction"):
+            channel.tx_commit()
+        assert channel.purge_queue("q") == 0
+
+
+@pytest.mark.parametrize("call", ["ack", "declare", "drain_events", "SimpleQueue.get"])
+def test_any_call_that_raises_the_loss_ends_the_transaction(proxy, call):
+    with Connection(proxy.url()) as connection:
+        channel = connection.channel()
+        channel.tx_select()
+        simple = connection.SimpleQueue("q", channel=channel)
+        channel.Consumer(Queue("other"), on_message=print).consume()
+        simple.put("first")
+        channel.tx_commit()
+        message = simple.get(timeout=TIMEOUT)
+        simple.put("lost")
+        proxy.cut()
+        wait_until(lambda: connection._engine.notice_loss() or not connection.connected)
+        with pytest.raises((*connection.recoverable_connection_errors, LeaseLost)):
+            {
+                "ack": message.ack,
+                "declare": simple.qsize,
+                "drain_events": connection.drain_events,
+                "SimpleQueue.get": simple.get,
+            }[call]()
+        connection.ensure_connection(max_retries=3)
+        simple.put("anew")
+        channel.tx_commit()
 
 
 @pytest.mark.integration
