@@ -56,10 +56,10 @@ def test_the_cluster_examples_send_a_job(kind, scheme, tmp_path):
 
 @pytest.fixture
 def run_commands(monkeypatch, capsys):
-    """Return a function that runs a block of the command-line page, and returns its output."""
+    """Return a function that runs a block of the overview's commands, and returns its output."""
 
     def run(containing, urls):
-        script = with_test_urls(example("docs/backends/command-line.md", containing), urls)
+        script = with_test_urls(example("docs/backends/overview.md", containing), urls)
         for line in script.splitlines():
             program, *words = shlex.split(line, comments=True)
             if program == "export":
@@ -93,7 +93,7 @@ def failed_job(url):
 
 @pytest.mark.parametrize(
     ("name", "containing"),
-    [("redis", "requeue"), ("postgresql", "retry")],
+    [("redis", "minibroker requeue"), ("postgresql", "minibroker retry")],
     ids=["requeue", "retry"],
 )
 def test_the_commands_show_a_failed_job_and_run_it_again(name, containing, run_commands, tmp_path):
