@@ -12,6 +12,10 @@ class MessageForbidden(AccessRefused):
     """The target denied the permission for one message. It may accept other messages."""
 
 
+class NoSubscribers(Exception):
+    """An MQTT server has discarded a message, because its topic has no subscribers."""
+
+
 class BridgeOnlyTransport(Transport, Protocol):
     """A transport that only a link can use, such as MQTT."""
 

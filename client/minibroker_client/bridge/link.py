@@ -231,8 +231,8 @@ class BridgeLink:
     default is a tenth of `rate`, and at least 1.
     """
     unroutable: Policy = "retry"
-    """How to handle a message that the target routes to no queue: `"retry"`, `"drop"` or
-    `"dead-letter"`.
+    """How to handle a message that the target routes to no queue, or whose MQTT 5 topic has no
+    subscribers: `"retry"`, `"drop"` or `"dead-letter"`.
     """
     unfit: Policy = "retry"
     """How to handle a message that the target can never accept, such as an oversized one:

@@ -164,7 +164,7 @@ class PublishTracker:
         """The unconfirmed sequence numbers, in ascending order."""
         self.nacked: set[int] = set()
         """The nacked sequence numbers that no caller has taken yet."""
-        self._reasons: OrderedDict[int, tuple[str | AccessRefused, bool]] = OrderedDict()
+        self._reasons: OrderedDict[int, tuple[str | Exception, bool]] = OrderedDict()
         self._max_reasons = max_reasons
         self._waiting: dict[int, Waiter] = {}
         self._threshold_waiters: list[tuple[int, Waiter]] = []
@@ -178,13 +178,13 @@ class PublishTracker:
         self._returns_lock = RLock()
         """Protects `_mandatory`. It is never held during a wait or a callback."""
 
-    def record_reason(self, number: int, reason: str | AccessRefused, is_permanent: bool) -> None:
+    def record_reason(self, number: int, reason: str | Exception, is_permanent: bool) -> None:
         """Record why a publish is nacked. Only backends and MQTT give a reason."""
         self._reasons[number] = reason, is_permanent
         if len(self._reasons) > self._max_reasons:
             self._reasons.popitem(last=False)
 
-    def take_permanent_reason(self, number: int) -> str | AccessRefused | None:
+    def take_permanent_reason(self, number: int) -> str | Exception | None:
         """Remove and return the reason for a nack, if the message is forbidden or refused."""
         reason, is_permanent = self._reasons.get(number, ("", False))
         if not is_permanent:

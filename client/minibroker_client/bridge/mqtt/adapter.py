@@ -61,7 +61,6 @@ class ServerNotes:
     """Whether the server has accepted MQTT 5. A full server also closes without a reply."""
     mqtt3_only: bool = False
     """Whether the server supports only MQTT 3.1.1."""
-    warned_of_discarding: bool = False
     had_session: bool = False
     """Whether an earlier connection created a session, which the server should still have."""
     lacks_subscription: bool = False
@@ -320,16 +319,6 @@ class MqttConnection(ConnectionExtras):
             self._notes.warnings.add(text)
             logger.warning("bridge: %s %s: %s", self._settings.side, self._where, text)
 
-    def _warn_if_discarded(self) -> None:
-        topic, notes = self._client.discarded_topic, self._notes
-        if topic and not (notes.warned_of_discarding or self._settings.drops_unroutable):
-            notes.warned_of_discarding = True
-            self._warn_once(
-                f"the server discarded a message because topic {topic!r} has no subscribers. Such "
-                "messages count as forwarded, and are not retried or dead-lettered. Subscribe with "
-                'a persistent session first, or set unroutable = "drop" to accept this'
-            )
-
     def _log_session_state(self) -> None:
         notes, client = self._notes, self._client
         if notes.had_session and not client.session_present:
@@ -362,7 +351,6 @@ class MqttConnection(ConnectionExtras):
         while not client.pump(left) and not client.messages:
             left = end - time.monotonic()
             if left <= 0:
-                self._warn_if_discarded()
                 raise TimeoutError("no packet was received in time")
         self._channel.dispatch()
 
@@ -379,7 +367,6 @@ class MqttConnection(ConnectionExtras):
 
     def close(self) -> None:
         """Close the connection. Does nothing if it is already closed."""
-        self._warn_if_discarded()
         self._client.close()
 
 

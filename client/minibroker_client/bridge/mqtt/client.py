@@ -23,7 +23,7 @@ from ...network.dialling import dial, masked_url
 from ...network.nonblocking import WOULD_BLOCK, NonBlockingSocket
 from ...transport.base import Address
 from ...transport.publishes import PublishTracker
-from ..extensions import MessageForbidden
+from ..extensions import MessageForbidden, NoSubscribers
 from .settings import MAX_WINDOW, MQTT5, Settings, incompatibility
 
 MIN_PROGRESS_BYTES = 128
@@ -143,8 +143,6 @@ class MqttClient:
         """Stores the reasons for a whole window of publishes, which may all be rejected."""
         self.unanswered: dict[int, tuple[int, str, bool]] = {}
         """The sequence number, topic and retain flag of each unconfirmed publish, by packet ID."""
-        self.discarded_topic = ""
-        """The topic of the first message that the server discarded for lack of subscribers."""
         self.limits: dict[str, Any] = {}
         """The server's CONNACK properties, by name. A missing property means no limit."""
         self.session_present = False
@@ -362,17 +360,24 @@ class MqttClient:
     def _on_puback(self, packet: mqtt.Reader) -> None:
         number, topic, retained = self.unanswered.pop(packet.number(), (0, "", False))
         reason = self._reason(packet)
-        if number:  # otherwise it matches no outstanding publish
-            self.publish_tracker.record_confirm(number, False, reason < FAILURE)
-            if reason in MESSAGE_ERRORS:
-                text = f"topic {topic!r}: {self._last_reason}"
-                is_forbidden = reason == Reason.NOT_AUTHORIZED
-                refusal = MessageForbidden(text) if is_forbidden else text
-                self.publish_tracker.record_reason(number, refusal, is_permanent=True)
-            elif reason >= FAILURE:
-                self.publish_tracker.record_reason(number, self._last_reason, is_permanent=False)
-            elif reason == Reason.NO_MATCHING_SUBSCRIBERS and not retained:
-                self.discarded_topic = self.discarded_topic or topic
+        if not number:  # it matches no outstanding publish
+            return
+        tracker = self.publish_tracker
+        may_be_discarded = retained or self._settings.drops_unroutable
+        is_unroutable = reason == Reason.NO_MATCHING_SUBSCRIBERS and not may_be_discarded
+        tracker.record_confirm(number, False, reason < FAILURE and not is_unroutable)
+        if is_unroutable:
+            text = (
+                f"topic {topic!r} has no subscribers. Subscribe with a persistent session, or set "
+                'unroutable = "drop" to discard such messages'
+            )
+            tracker.record_reason(number, NoSubscribers(text), is_permanent=True)
+        elif reason in MESSAGE_ERRORS:
+            text = f"topic {topic!r}: {self._last_reason}"
+            refusal = MessageForbidden(text) if reason == Reason.NOT_AUTHORIZED else text
+            tracker.record_reason(number, refusal, is_permanent=True)
+        elif reason >= FAILURE:
+            tracker.record_reason(number, self._last_reason, is_permanent=False)
 
     def _reason(self, packet: mqtt.Reader) -> int:
         """Read and return a packet's reason code, and update `_last_reason`.

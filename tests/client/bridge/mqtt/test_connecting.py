@@ -100,7 +100,7 @@ def test_an_oversized_packet_is_rejected_before_sending(
 ) -> None:
     mosquitto.lines = ["max_packet_size 1000"]
     mosquitto.restart()
-    wire = open_client("to")
+    wire = open_client("to", drops_unroutable=True)
     with pytest.raises(ValueError, match="too large"):
         wire.publish("a", b"x" * 1000, False, {"content_type": "t"})
     wire.publish("a", b"x" * 900, False, {})
@@ -128,7 +128,9 @@ def test_the_server_certificate_is_verified(mosquitto: UnboundedMosquitto, tmp_p
     mosquitto.restart()
     where = address(f"mqtts://127.0.0.1:{mosquitto.port}/")
     for options in ({"ca_certs": f"{tmp_path}/ca.pem"}, {"cert_reqs": ssl.CERT_NONE}):
-        wire = MqttClient(where, Settings(side="to", client_id="", ssl=options))
+        wire = MqttClient(
+            where, Settings(side="to", client_id="", ssl=options, drops_unroutable=True)
+        )
         wire.publish("a", b"x", False, {})
         assert_confirmed(wire, 1)
         wire.close()
@@ -178,7 +180,7 @@ def test_drain_times_out_when_no_messages_are_left(down: MakeLink, mqtt_peer: Mq
 
 
 def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
-    connection = transport.connect(address_of(up(), "to"))
+    connection = transport.connect(address_of(up(unroutable="drop"), "to"))
     channel = connection.channel(NULL_LISTENER)
     channel.call(ConfirmSelect())
     channel.call(ExchangeDeclare("amq.topic", passive=True))

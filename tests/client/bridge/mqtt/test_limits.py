@@ -55,7 +55,7 @@ def publish_keys(near: BrokerEnd, *keys: str, **values: Any) -> None:
 @pytest.mark.parametrize(
     ("packet", "code", "outcome"),
     [
-        *(("puback", code, "forwarded") for code in (0x00, 0x10)),
+        ("puback", 0x00, "forwarded"),
         *(("puback", code, "nacked") for code in (0x80, 0x83, 0x91, 0x97, 0xFF)),
         *(("puback", code, "unfit") for code in (0x90, 0x95, 0x99)),
         *(("disconnect", code, "unfit") for code in (0x81, 0x90, 0x95, 0x99)),
@@ -159,21 +159,33 @@ def test_server_limits_below_the_requested_values_are_logged_once(
 
 
 @pytest.mark.integration
+def test_a_message_without_subscribers_is_kept_until_its_topic_has_one(near):
+    publish_keys(near, "a", "subscribed")
+    with MqttServer(puback_codes={"a": 0x10}) as server, Bridge(up(near, server)) as bridge:
+        wait_until(lambda: (it := bridge.health()["up"]).forwarded == it.aside == 1, bridge.health)
+        assert "topic 'a' has no subscribers" in bridge.health()["up"].last_error
+        server.puback_codes.clear()
+        wait_until(lambda: bridge.health()["up"].forwarded == 2)
+    assert near.count() == 0
+
+
+@pytest.mark.integration
 @pytest.mark.parametrize(
-    ("settings", "warnings"),
+    ("settings", "counter"),
     [
-        ({}, 1),
-        ({"unroutable": "dead-letter"}, 1),
-        ({"unroutable": "drop"}, 0),
-        ({"target_options": {"retain": True}}, 0),
+        ({"unroutable": "dead-letter"}, "dead_lettered"),
+        ({"unroutable": "drop"}, "forwarded"),
+        ({"target_options": {"retain": True}}, "forwarded"),
     ],
 )
-def test_messages_without_subscribers_are_logged_once(near, caplog, settings, warnings):
-    publish_keys(near, "subscribed", "a", "b")
-    server = MqttServer(puback_codes={"a": 0x10, "b": 0x10})
+def test_a_message_without_subscribers_is_not_retried_if_the_link_allows_it(
+    near, settings, counter
+):
+    publish_keys(near, "a")
+    server = MqttServer(puback_codes={"a": 0x10})
     with server, Bridge(up(near, server, **settings)) as bridge:
-        wait_until(lambda: bridge.health()["up"].forwarded == 3)
-    assert caplog.text.count("no subscribers") == caplog.text.count("topic 'a'") == warnings
+        wait_until(lambda: getattr(bridge.health()["up"], counter) == 1, bridge.health)
+    assert near.count() == 0
 
 
 def test_a_lost_session_is_logged(far: BrokerEnd, caplog: pytest.LogCaptureFixture) -> None:

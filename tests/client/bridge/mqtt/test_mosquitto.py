@@ -353,7 +353,7 @@ def test_the_link_retries_while_the_server_is_down(
 ) -> None:
     mosquitto.kill()
     near.publish(b"1")
-    with Bridge(up()) as bridge:
+    with Bridge(up(unroutable="drop")) as bridge:
         wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert "cannot connect to mqtt://127.0.0.1" in str(bridge.health()["up"].last_error)
         mosquitto.start()
