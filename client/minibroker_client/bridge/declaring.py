@@ -138,19 +138,30 @@ def _rebind(
 ) -> Notes:
     """Add the link's bindings, remove those that only the notes have, and return the new notes.
 
-    A link without bindings leaves those of another link alone.
+    A link without bindings leaves those of another link alone. Otherwise, notes with another name
+    are this link's earlier ones, unless the queue has a consumer.
     """
     wanted = bindings_of(link)
     if not wanted and previous.link != link.name:
         return previous
+    removed = sorted(previous.bindings - wanted)
+    if removed and previous.link != link.name and _has_consumers(channel, link.queue):
+        raise LinkError(
+            f"link {previous.link!r} reads queue {link.queue!r} too, and would lose the bindings "
+            f"{removed}: give both links the same bindings, or stop that link first"
+        )
     for exchange in link.bindings:
         _ensure_exchange(connection, exchange)
     for exchange, key in sorted(wanted):
         channel.call(QueueBind(link.queue, exchange, key))
-    for exchange, key in sorted(previous.bindings - wanted):
+    for exchange, key in removed:
         channel.call(QueueUnbind(link.queue, exchange, key))
         logger.info("bridge %s: removed the binding %r from exchange %r", link.name, key, exchange)
     return replace(previous, link=link.name, bindings=wanted)
+
+
+def _has_consumers(channel: ClientChannel, queue: str) -> bool:
+    return bool(channel.call(QueueDeclare(queue, passive=True)).consumer_count)
 
 
 def _is_rabbitmq_stream(connection: ClientConnection, queue: str) -> bool:

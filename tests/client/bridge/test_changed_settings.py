@@ -88,6 +88,22 @@ def test_links_of_one_bridge_share_the_bindings_of_their_queue(near, link):
     assert near.count() == 2
 
 
+@sources("amqp", "rabbitmq")
+def test_a_link_does_not_remove_the_bindings_of_a_link_that_is_running(source, far, link):
+    def bound(name, key):
+        return link(**source.settings, name=name, bindings={"amq.topic": key})
+
+    with Bridge(bound("first", "a")) as bridge:
+        wait_until(lambda: bridge.health()["first"].lag == 0)
+        assert start_once(bound("same bindings", "a")).state != "failed"
+        health = start_once(bound("second", "b"))
+        assert health.state == "failed"
+        assert "give both links the same bindings" in health.last_error
+        source.publish(b"kept", exchange="amq.topic", key="a")
+        wait_until(lambda: bridge.health()["first"].forwarded == 1)
+    assert far.bodies() == [b"kept"]
+
+
 @sources("amqp", "minibroker")
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 def test_a_changed_length_limit_takes_effect_and_keeps_the_backlog(source, far, link, kind):
