@@ -1,8 +1,8 @@
 """Detects a `minibroker://` URL that is used as if it could reach other processes.
 
-Such a program gets no error: `delay()` succeeds, and the worker waits on a broker of its own. The
-detection is a heuristic, so it logs one warning per process and never raises. It does not use the
-`warnings` module, because test suites turn warnings into errors.
+A `celery` command is rejected, because it exists to exchange tasks with other processes. Any other
+program may still consume its own messages later, so it gets one logged warning. The `warnings`
+module is not used, because test suites turn warnings into errors.
 """
 
 from __future__ import annotations
@@ -41,11 +41,6 @@ class MisuseDetector:
         self._timer = None
         forks.on_fork(self._forked)
 
-    def check_celery_command(self, name: str) -> None:
-        """Warn if this process is a `celery` command that uses the in-process broker `name`."""
-        if _is_celery_command() and not brokers.is_exposed(name):
-            self.warn("This celery command exchanges no tasks with other processes")
-
     def task_published(self) -> None:
         """Schedule `check_unconsumed`, because a web process may run for days before it exits."""
         if self._timer is None and not _is_test_run():
@@ -64,6 +59,15 @@ class MisuseDetector:
         if not self._warned and (even_in_tests or not _is_test_run()):
             self._warned = True
             logger.warning("%s: %s", problem, ADVICE)
+
+
+def check_celery_command(name: str) -> None:
+    """Raise `ValueError` if this process is a `celery` command on the in-process broker `name`."""
+    if _is_celery_command() and not (brokers.is_exposed(name) or _is_test_run()):
+        raise ValueError(
+            f"this celery command would exchange no tasks with other processes: {ADVICE} If it "
+            f"needs no other process, call minibroker.kombu.broker({name!r}) in your app's module."
+        )
 
 
 def _is_test_run() -> bool:

@@ -17,7 +17,7 @@ from .children import inform_children
 from .conversions import as_amqp_error, base, pyamqp, text
 from .kombu_channel import Channel
 from .kombu_connection import Connection
-from .misuse import detector
+from .misuse import check_celery_command
 from .server_urls import check_server_url
 from .shared_transport import CONNECTION_OPTIONS, SharedTransport, names_directory
 
@@ -108,7 +108,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         super().__init__(client, **kwargs)
         inform_children()
         if "celery.apps.beat" in sys.modules:  # beat does not connect until its first task is due
-            detector.check_celery_command(address_of(client).name)
+            check_celery_command(address_of(client).name)
 
     def driver_version(self) -> str:
         """Return MiniBroker's version."""
@@ -123,11 +123,13 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         Raises:
             amqp.exceptions.NotAllowed: The virtual host does not exist, the user has no access to
                 it, or this process was forked from the one that owns the broker.
-            ValueError: The URL names a server, or an option is misspelled.
+            ValueError: The URL names a server, an option is misspelled, or this process is a
+                `celery` command, which would exchange no tasks with other processes.
         """
         _reject_misspelled(self.client.transport_options or {}, OPTIONS)
         address = address_of(self.client)
         check_server_url(self.client, address)
+        check_celery_command(address.name)
         try:
             broker = brokers.find(address.name)
             inner = broker.connect(address.vhost, address.user)
@@ -135,7 +137,6 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
             raise as_amqp_error(error, spec.ConnectionOpen) from error
         # A test that advances the clock must fail where the application would on RabbitMQ.
         inner.waives_default_timeout = not isinstance(broker.clock, ManualClock)
-        detector.check_celery_command(address.name)
         connection = Connection(self.client, inner, broker, address.name)
         brokers.track(connection)
         return connection

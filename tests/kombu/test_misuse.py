@@ -1,4 +1,4 @@
-"""The warning about a `minibroker://` URL that is used as if it could reach other processes."""
+"""The checks for a `minibroker://` URL that is used as if it could reach other processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 import minibroker.kombu
 from minibroker import Broker
-from minibroker.kombu import kombu_channel, misuse, transport
+from minibroker.kombu import kombu_channel, misuse
 from minibroker.kombu.brokers import brokers
 
 kombu: Any = import_module("kombu")
@@ -32,8 +32,7 @@ def detector(monkeypatch: pytest.MonkeyPatch) -> Iterator[misuse.MisuseDetector]
     instance = misuse.MisuseDetector()
     monkeypatch.setattr(misuse, "_is_test_run", lambda: False)
     monkeypatch.setattr(brokers, "_exposed", set[str]())
-    for module in (kombu_channel, transport):
-        monkeypatch.setattr(module, "detector", instance)
+    monkeypatch.setattr(kombu_channel, "detector", instance)
     yield instance
     if instance._timer is not None:
         instance._timer.cancel()
@@ -125,21 +124,21 @@ def test_script_is_warned_at_exit_and_still_succeeds_with_warnings_as_errors() -
     [
         ["-m", "celery", "-A", "shop", "worker", "-P", "solo"],
         ["-c", "from celery.__main__ import main; main()", "-A", "shop", "beat"],
+        ["-m", "celery", "-A", "shop", "call", "charge"],
     ],
-    ids=["worker", "beat"],
+    ids=["worker", "beat", "call"],
 )
-def test_celery_command_is_warned_at_startup(program: list[str], tmp_path: Path) -> None:
+def test_celery_command_does_not_start(program: list[str], tmp_path: Path) -> None:
     pytest.importorskip("celery")
     (tmp_path / "shop.py").write_text(APP)
-    with subprocess.Popen(
+    done = subprocess.run(
         [sys.executable, *program],
         cwd=tmp_path,
         env={**os.environ, "C_FORCE_ROOT": "1"},
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
+        capture_output=True,
         text=True,
-    ) as process:
-        try:
-            assert any(ADVICE in line for line in process.stderr or ())
-        finally:
-            process.kill()
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 1
+    assert ADVICE in done.stderr
