@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from ..clock import Clock
-from ..common.advice import warn_user
 from ..common.file_urls import data_directory, file_url
 from ..common.forks import on_fork
 from ..common.lazy_imports import LazyModule
@@ -119,7 +118,10 @@ class Broker(CoreBroker):
             limits = commit.DiskLimits.parse(disk_limit, disk_free_limit, drop_oldest)
             storage = commit.DurabilityOptions(fsync, compress, int(segment_size), limits)
             if data is None and limits != commit.DiskLimits():
-                warn_user("disk_limit and disk_free_limit have no effect without a data directory")
+                raise ValueError(
+                    "disk_limit and disk_free_limit require a data directory: pass data=, or use "
+                    "memory_limit to limit a broker in memory"
+                )
         data = data_directory(data) if isinstance(data, str) else data
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         super().__init__(clock, profile, memory_limit, blocked_timeout, path, history)
@@ -192,7 +194,7 @@ class Broker(CoreBroker):
         from ..server.protocols import MANAGEMENT, MQTT, STOMP, WEB_STOMP  # noqa: PLC0415 -- lazy
 
         self._ensure_open()
-        _warn_of_unused_tls(tls, unix, {mqtt, stomp, web_stomp})
+        _reject_unused_tls(tls, unix, {mqtt, stomp, web_stomp})
         address = Address(host, port, unix, tls, {MQTT: mqtt, STOMP: stomp})
         server = HostedServer(self, address, settings)
         self.on_close(server.close)
@@ -250,7 +252,7 @@ class Broker(CoreBroker):
         from ..server.protocols import MQTT, STOMP  # noqa: PLC0415 -- only servers need it
 
         self._ensure_open()
-        _warn_of_unused_tls(tls, unix, {mqtt, stomp})
+        _reject_unused_tls(tls, unix, {mqtt, stomp})
         return Serving(self, Address(host, port, unix, tls, {MQTT: mqtt, STOMP: stomp}), settings)
 
     def share(
@@ -328,11 +330,11 @@ class Broker(CoreBroker):
                 self._serving_lock.release()
 
 
-def _warn_of_unused_tls(
+def _reject_unused_tls(
     tls: ssl.SSLContext | None, unix: str | None, other_ports: set[int | None]
 ) -> None:
     if tls is not None and unix is not None and other_ports == {None}:
-        warn_user("tls does not apply to a Unix socket; remove it, or listen on a TCP port")
+        raise ValueError("tls does not apply to a Unix socket; remove it, or listen on a TCP port")
 
 
 def _check_number(name: str, value: object, unit: str) -> None:

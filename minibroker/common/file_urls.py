@@ -7,7 +7,6 @@ import re
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
-from .advice import warn_user
 from .userfiles import expand_home
 
 _QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
@@ -58,14 +57,18 @@ def directory_of(path_or_url: str) -> str:
 
 
 def data_directory(path_or_url: str) -> str:
-    """Return the directory that a broker is to use, and warn about the options in a `file:` URL.
+    """Return the directory that a broker is to use, from a path or a `file:` URL.
 
     Raises:
-        ValueError: The URL is invalid or ambiguous, has no path, or has another scheme.
+        ValueError: The URL is invalid or ambiguous, has no path, has another scheme, or has an
+            option that would have no effect.
     """
     directory, query = _parse_location(path_or_url)
     if ignored := [name for name, _ in query if name != "shared"]:
-        warn_user(f"only the path of {path_or_url} is used, so {', '.join(ignored)} has no effect")
+        raise ValueError(
+            f"only the path of {path_or_url} is used: remove {', '.join(ignored)} from the URL, "
+            "and give it to the broker as an argument or option"
+        )
     return directory
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from minibroker import Broker
 from minibroker.cli import main
-from minibroker.common.advice import UsageWarning
 from minibroker.common.file_urls import data_directory, directory_of
 from minibroker.node.option_table import OPTIONS
 
@@ -70,9 +69,9 @@ def test_broker_rejects_another_scheme():
     assert names() == ["shop"]
 
 
-def test_broker_warns_that_it_ignores_the_options_of_a_url():
-    with pytest.warns(UsageWarning, match="disk_limit"):
-        Broker(data="file:shop?disk_limit=1MB").close()
+def test_broker_rejects_the_options_of_a_url():
+    with pytest.raises(ValueError, match="remove disk_limit from the URL"):
+        Broker(data="file:shop?disk_limit=1MB")
 
 
 @pytest.mark.parametrize("path", ["C:/shop", "C://shop", r"c:\shop", "at-12:00", "a/b://c", "file"])

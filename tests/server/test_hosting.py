@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import pytest
 
 from minibroker import Broker
-from minibroker.common.advice import UsageWarning
 from minibroker.errors import ConnectionForced
 from minibroker.server import HostedServer, ServerSettings
 from minibroker.server.amqp import AMQPConnection
@@ -129,9 +128,11 @@ def test_a_unix_socket_is_removed_when_the_server_closes(
 
 
 @pytest.mark.parametrize("method", ["listen", "serve"])
-def test_tls_on_a_unix_socket_warns(broker: Broker, short_tmp_path: Path, method: str) -> None:
+def test_tls_on_a_unix_socket_is_rejected(
+    broker: Broker, short_tmp_path: Path, method: str
+) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with pytest.raises(UsageWarning, match="tls does not apply to a Unix socket"):
+    with pytest.raises(ValueError, match="tls does not apply to a Unix socket"):
         getattr(broker, method)(unix=str(short_tmp_path / "s"), tls=context)
 
 

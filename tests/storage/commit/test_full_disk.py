@@ -119,9 +119,9 @@ def test_invalid_limit_is_rejected_before_the_directory_is_created(tmp_path, val
     assert not list(tmp_path.iterdir())
 
 
-def test_limit_without_a_data_directory_warns():
-    with pytest.warns(UserWarning, match="no effect"):
-        Broker(disk_limit="1 gib").close()
+def test_limit_without_a_data_directory_is_rejected():
+    with pytest.raises(ValueError, match="require a data directory: pass data="):
+        Broker(disk_limit="1 gib")
 
 
 @pytest.mark.integration
