@@ -12,6 +12,11 @@ from typing import Any, Self
 
 from .text_values import parse_names
 
+START_TIMEOUT = 60.0
+"""Seconds that a shared directory's broker process has to start. A connect timeout is meant for a
+running server, and is too short for a busy machine or a large directory.
+"""
+
 
 def _option(description: str) -> Any:
     return field(default=None, metadata={"description": description})

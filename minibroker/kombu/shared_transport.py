@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from ..common.advice import did_you_mean
-from ..common.directory_options import DIRECTORY_OPTIONS, DirectoryOptions
+from ..common.directory_options import DIRECTORY_OPTIONS, START_TIMEOUT, DirectoryOptions
 from ..common.file_urls import file_url, parse_file_url
 from ..errors import LogError
 from ..shared.connecting import connect_with
@@ -23,10 +23,6 @@ CONNECTION_OPTIONS = frozenset({
     "on_unblocked", "read_timeout", "write_timeout",
 })  # fmt: skip
 """The transport options that are passed to `SharedConnection`."""
-START_TIMEOUT = 60.0
-"""Seconds that the broker process has to start. Celery's connect timeout of four seconds is meant
-for a running server, and is too short for a busy machine or a large directory.
-"""
 
 
 def names_directory(client: Any) -> bool:

@@ -1,5 +1,7 @@
 """Starting and stopping the broker process, and the errors that reach the caller."""
 
+import asyncio
+import itertools
 import os
 import shutil
 import signal
@@ -13,7 +15,7 @@ import pytest
 from minibroker import Broker, shared
 from minibroker.errors import LogError, LogLocked
 from minibroker.shared import connecting, launching
-from minibroker_client import Connection
+from minibroker_client import Connection, aio
 from minibroker_client.exceptions import OperationalError
 
 from ..support.waiting import TIMEOUT, wait_until
@@ -58,6 +60,30 @@ def test_clients_that_start_at_once_get_the_same_broker(directory, url):
     assert connections[0].SimpleQueue("jobs").qsize() == 4
     for each in connections:
         each.close()
+
+
+async def _connect_async(url):
+    await (await aio.connect(url)).close()
+
+
+@pytest.mark.parametrize("call", ["connect", "first use", "asyncio"])
+def test_the_broker_may_start_more_slowly_than_the_connect_timeout(url, monkeypatch, call):
+    seconds = itertools.count(step=6)  # each reading of the clock takes longer than the timeout
+    monkeypatch.setattr(connecting, "monotonic", lambda: min(next(seconds), 30))
+    with Connection(url) as connection:
+        connection.monotonic = connecting.monotonic
+        if call == "asyncio":
+            asyncio.run(_connect_async(url))
+        elif call == "connect":
+            connection.connect()
+        else:
+            connection.SimpleQueue("jobs").put(1)
+
+
+def test_the_timeout_of_a_call_also_limits_the_start_of_the_broker(url, monkeypatch):
+    monkeypatch.setattr(connecting, "is_served", lambda _: True)  # it never accepts a client
+    with Connection(url) as connection, pytest.raises(OperationalError, match="did not start"):
+        connection.ensure_connection(timeout=0.05)
 
 
 def test_a_process_that_lost_the_race_does_not_open_the_directory_later(directory, monkeypatch):

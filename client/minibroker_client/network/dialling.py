@@ -77,7 +77,9 @@ def dial_directory(address: Address) -> socket.socket:
     options = DirectoryOptions.for_application(address.options)
     with operational_errors():
         directory = directory_of(address)
-        sock = connecting.connect_with(directory, "broker", options, address.connect_timeout)
+        sock = connecting.connect_with(
+            directory, "broker", options, address.connect_timeout, address.start_timeout
+        )
     set_socket_options(sock)
     return sock
 

@@ -184,8 +184,9 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         return shell
 
     async def _open(self, address: Address, default_port: int, tls: bool) -> None:
+        limit = address.connect_timeout and max(address.connect_timeout, address.start_timeout)
         try:
-            async with asyncio.timeout(address.connect_timeout):
+            async with asyncio.timeout(limit):
                 await self._connect_socket(address, default_port, tls)
                 await self.perform(self.protocol.opened)
         except TimeoutError:
