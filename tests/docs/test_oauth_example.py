@@ -1,4 +1,4 @@
-"""Runs the program in docs/client/oauth.md with a local token endpoint.
+"""Runs the OAuth program in docs/urls.md with a local token endpoint.
 
 `tests/interop/test_oauth.py` also runs it on RabbitMQ, which verifies the token.
 """
@@ -21,7 +21,7 @@ from ..client.tokens import jwt
 from ..support.waiting import TIMEOUT
 from .manual import example
 
-PAGE = "docs/client/oauth.md"
+PAGE = "docs/urls.md"
 CREDENTIALS = f"Basic {b64encode(b'shop:client-secret').decode()}"
 
 
