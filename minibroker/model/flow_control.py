@@ -71,6 +71,8 @@ class FlowControl:
         """The limits that an operator has set at run time, in bytes, by reason."""
         self.explain_space: Callable[[Connection | None], list[str]] = lambda _: []
         """Says what fills a full data directory, as far as a connection may know that."""
+        self.on_wait: Callable[[], None] = lambda: None
+        """Notifies a test broker that a publisher has to wait."""
         self._stored_only: set[str] = set()
         self._permanent: set[str] = set()
         """The reasons that will not clear by themselves."""
@@ -157,6 +159,7 @@ class FlowControl:
         """
         if self._unblocked is None or (timeout == ADMITTED and self.should_wait):
             return
+        self.on_wait()
         self._make_room()
         seconds = self.timeout if timeout is None else timeout
         if seconds is not None and seconds > MAX_WAIT_SECONDS:
@@ -178,6 +181,7 @@ class FlowControl:
 
     def call_when_unblocked(self, callback: Callable[[], None]) -> None:
         """Call `callback` once when the wait may be over, for callers that cannot block."""
+        self.on_wait()
         self._callbacks[callback] = None
 
     def remove_callback(self, callback: Callable[[], None]) -> None:

@@ -157,7 +157,7 @@ def test_checks_become_more_frequent_near_the_limit(make_broker):
 def test_an_injected_block_reports_memory_and_its_end_leaves_the_real_alarm():
     with TestBroker() as broker:
         process = Process(broker)
-        broker.faults.block()
+        broker.faults.block().optional()
         assert process.blocks_at(0)
         assert broker.blocked.startswith("low on memory")
         assert process.blocks_at(AVAILABLE)

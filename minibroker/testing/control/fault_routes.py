@@ -142,7 +142,10 @@ def _run_now(target: Target, request: Request) -> object:
 
 
 def _block(target: Target, request: Request) -> object:
-    target.broker.faults.block(_duration(request))
+    is_optional = request.boolean("optional")
+    fault = target.broker.faults.block(_duration(request))
+    if is_optional:
+        fault.optional()
     return _faults(target, request)
 
 
@@ -152,7 +155,10 @@ def _release(target: Target, request: Request) -> object:
 
 
 def _refuse_logins(target: Target, request: Request) -> object:
-    target.broker.faults.refuse_logins(**request.integers("times"), **request.strings("user"))
+    is_optional, faults = request.boolean("optional"), target.broker.faults
+    fault = faults.refuse_logins(**request.integers("times"), **request.strings("user"))
+    if is_optional:
+        fault.optional()
     return _faults(target, request)
 
 
@@ -258,7 +264,7 @@ FAULT_ROUTES = (
         "/faults/block",
         _block,
         "block publishers for a `duration` on the broker's clock, or until they are released",
-        ("duration",),
+        ("duration", "optional"),
     ),
     Route("POST", "/faults/release", _release, "send delayed confirms and unblock publishers"),
     Route(
@@ -266,7 +272,7 @@ FAULT_ROUTES = (
         "/faults/refuse_logins",
         _refuse_logins,
         "reject the next `times` logins, or all logins",
-        ("times", "user"),
+        ("times", "user", "optional"),
     ),
     Route(
         "POST",

@@ -116,6 +116,11 @@ class Case:
         """Whether a publish is discarded without a reply."""
         return self.dropped and self.confirm_outcome is ConfirmOutcome.LOST
 
+    @property
+    def raises_at_once(self) -> bool:
+        """Whether this is an in-process publish whose failure raises without confirm mode."""
+        return self.channel is not None and self.channel._on_refused is not None
+
     def prepare(self) -> Case:
         """Run the `before` hooks of the actions, which decide the outcome of the event."""
         for action in self.actions:

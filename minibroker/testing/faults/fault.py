@@ -13,7 +13,6 @@ from ...common.advice import caller_location
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
-from ..matching import ANYTHING
 from ..watching.client_errors import ERROR_CLASSES
 from .case import CRASHED, DEFAULT_REPLY_TEXT, KINDS, Action, Case, ConfirmOutcome, Kind
 from .faulty_socket import ClientSockets, abort_connection
@@ -29,19 +28,28 @@ ERRORS_BY_SCOPE = {
 
 
 @dataclass(slots=True, eq=False)
-class LoginRefusal:
+class StandingFault:
+    """A fault without a trigger, from `Faults.block` or `Faults.refuse_logins`. Thread-safe."""
+
+    _unused_text: str
+    _tools: FaultTools
+    line: tuple[str, int]
+    """The file name and line number where the fault was created."""
+
+    def optional(self) -> None:
+        """Allow the fault to affect no client, which otherwise fails the test."""
+        with self._tools.model.lock:
+            self._tools.awaited.pop(self, None)
+
+
+@dataclass(slots=True, eq=False)
+class LoginRefusal(StandingFault):
     """A pending `Faults.refuse_logins` request."""
 
     user: object
     """The filter for the user name."""
     remaining: int | None
     """The number of logins still to reject, or `None` for all."""
-    line: tuple[str, int]
-    """The file name and line number of the request."""
-
-    def __str__(self) -> str:
-        whose = "" if self.user is ANYTHING else f"user={self.user!r}"
-        return f"faults.refuse_logins({whose})"
 
 
 class BrokerCalls(NamedTuple):
@@ -62,7 +70,7 @@ class FaultTools:
     reconnects: Reconnects
     when_idle: WhenIdleFaults
     block: Callable[[Duration], None]
-    awaited: dict[Fault | LoginRefusal, None]
+    awaited: dict[Fault | StandingFault, None]
     caller: int | None = None
     """The value of `Faults.caller`."""
 
@@ -394,7 +402,7 @@ class Fault:
     # -- publishes
 
     def nack(self) -> Fault:
-        """Discard the published message, and nack it if the channel is in confirm mode.
+        """Discard the published message, and nack it if its publisher receives confirms.
 
         Returns:
             This fault.
@@ -423,7 +431,8 @@ class Fault:
         """Discard the published message without a confirm, and then drop the connection.
 
         The connection is dropped once the clients are idle. Until then, its acks still take effect,
-        and its other publishes are lost too. A transaction is rolled back at once.
+        and its other publishes are lost too. A transaction is rolled back at once, and an
+        in-process `Connection` with default settings raises at once.
 
         Returns:
             This fault.
@@ -433,7 +442,8 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
-            if case.channel is not None and case.channel._transaction is not None:
+            is_commit = case.channel is not None and case.channel._transaction is not None
+            if is_commit or case.raises_at_once:
                 self._drop_connection(case)
                 case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 

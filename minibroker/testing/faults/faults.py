@@ -27,7 +27,15 @@ from ..watching.messages import original_of
 from .after_handler import AfterHandlerFaults
 from .case import CRASHED, KINDS, Case, Kind
 from .delays import DelayedConfirms, Downtime, PublisherBlock
-from .fault import LOSE_PUBLISH, BrokerCalls, Fault, FaultTools, LoginRefusal, error_for_code
+from .fault import (
+    LOSE_PUBLISH,
+    BrokerCalls,
+    Fault,
+    FaultTools,
+    LoginRefusal,
+    StandingFault,
+    error_for_code,
+)
 from .faulty_socket import ClientSockets, Split, abort_connection, socket_of
 from .reconnects import Reconnects
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
@@ -89,12 +97,13 @@ class Faults:
         self._happened: deque[FaultRecord] = deque(maxlen=MAX_RECORDS)
         self.count = 0
         """The number of actions recorded so far, including any no longer in `happened`."""
-        self.awaited: dict[Fault | LoginRefusal, None] = {}
+        self.awaited: dict[Fault | StandingFault, None] = {}
         """The faults that are expected to fire and have not fired yet."""
         self._refusals: list[LoginRefusal] = []
         self._block = PublisherBlock(self._model)
+        self._model.flow_control.on_wait = self._on_blocked_publisher
         self._tools = FaultTools(
-            self._model, calls, self.clients, self.reconnects, self._when_idle, self.block,
+            self._model, calls, self.clients, self.reconnects, self._when_idle, self._block.begin,
             self.awaited,
         )  # fmt: skip
         activity.fault_reasons = self._reasons
@@ -256,7 +265,7 @@ class Faults:
 
     # -- faults without a trigger
 
-    def block(self, duration: Duration | None = None) -> None:
+    def block(self, duration: Duration | None = None) -> StandingFault:
         """Block all publishers, as a memory alarm does.
 
         As in RabbitMQ, this affects the whole broker. Connections that publish receive
@@ -266,11 +275,23 @@ class Faults:
             duration: How long to block on the broker's clock, such as `"5s"`. `None` blocks until
                 `release` is called.
 
+        Returns:
+            The fault. Unless it is `optional()`, it must block a publisher.
+
         Raises:
             ValueError: `duration` is invalid.
         """
+        text = "faults.block() never fired: no client published while it lasted"
         with self._synced_lock():
             self._block.begin(duration)
+            fault = StandingFault(text, self._tools, caller_location())
+            self.awaited[fault] = None
+        return fault
+
+    def _on_blocked_publisher(self) -> None:
+        for each in list(self.awaited) if self._block.active else ():
+            if type(each) is StandingFault:
+                del self.awaited[each]
 
     def release(self) -> None:
         """Send all delayed confirms and unblock publishers."""
@@ -278,7 +299,7 @@ class Faults:
             self.delayed_confirms.release()
             self._block.end()
 
-    def refuse_logins(self, times: int | None = None, user: object = ANYTHING) -> None:
+    def refuse_logins(self, times: int | None = None, user: object = ANYTHING) -> StandingFault:
         """Reject the next logins with 403 ACCESS_REFUSED, regardless of the password.
 
         This also applies to in-process connections.
@@ -287,6 +308,9 @@ class Faults:
             times: The number of logins to reject. `None` rejects all of them.
             user: Reject only logins of this user.
 
+        Returns:
+            The fault. Unless it is `optional()`, it must reject a login.
+
         Raises:
             ValueError: `times` is less than 1.
         """
@@ -294,10 +318,13 @@ class Faults:
             raise ValueError(
                 f"refuse_logins(times={times}): times must be at least 1, or None for all logins"
             )
+        whose = "" if user is ANYTHING else f"user={user!r}"
+        text = f"faults.refuse_logins({whose}) never fired: there was no matching login"
         with self.lock:
-            refusal = LoginRefusal(user, times, caller_location())
+            refusal = LoginRefusal(text, self._tools, caller_location(), user, times)
             self._refusals.append(refusal)
             self.awaited[refusal] = None
+        return refusal
 
     def split_writes(self, size: int | None = None, *, seed: int | None = None) -> None:
         """Split all socket writes into small pieces that are sent separately.
@@ -378,9 +405,9 @@ class Faults:
                 if (text := self._unused_reason(each))
             ]
 
-    def _unused_reason(self, awaited: Fault | LoginRefusal) -> str:
-        if isinstance(awaited, LoginRefusal):
-            return f"{awaited} never fired: there was no matching login"
+    def _unused_reason(self, awaited: Fault | StandingFault) -> str:
+        if isinstance(awaited, StandingFault):
+            return awaited._unused_text
         if awaited.raised:
             return f"{awaited} raised {awaited.raised}"
         if not awaited.actions:
@@ -574,7 +601,7 @@ class RefusingUsers(Users):
         return self._refuses(name)
 
 
-def _vhost_of(fault: Fault | LoginRefusal) -> str | None:
+def _vhost_of(fault: Fault | StandingFault) -> str | None:
     """Return the virtual host that a fault's filter names, or `None`."""
     vhost = fault.trigger.filters.vhost if isinstance(fault, Fault) else None
     return vhost if isinstance(vhost, str) else None

@@ -37,6 +37,7 @@ def report_header(config: pytest.Config) -> str:
     """Return the line in pytest's report header that names the broker."""
     server = _server(config)
     header = f"minibroker: running tests on {server.product}, {server.url}"
+    header += "\nminibroker: the exceptions of tasks and handlers are not checked on a real broker"
     if ignored := ", ".join(filter(config.getoption, IGNORED_OPTIONS)):
         header += f"\nminibroker: ignored on a real broker: {ignored}"
     return header

@@ -215,7 +215,7 @@ def test_worker_starts_while_publishers_are_blocked(broker, serve, monkeypatch):
     monkeypatch.setattr("minibroker_client.workers.dialects.Dialect.publish_timeout", 0.05)
     with JobClient(broker) as client:
         client.send("jobs", "now")
-    broker.faults.block()
+    broker.faults.block().optional()
     serve((runs := []).append, schedule=3600)
     assert wait_until(lambda: runs) == ["now"]
     broker.faults.release()

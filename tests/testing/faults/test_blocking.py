@@ -49,7 +49,7 @@ def test_release_does_not_clear_a_real_memory_alarm() -> None:
         channel.declare_queue("q")
         channel.publish("", "q", bytes(100))
         assert channel.flow_control.blocked_reason == "low on memory"
-        broker.faults.block("1s")
+        broker.faults.block("1s").optional()
         assert channel.flow_control.blocked_reason == "low on memory & disk"
         broker.faults.release()
         assert channel.flow_control.blocked_reason == "low on memory"

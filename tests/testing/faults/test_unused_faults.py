@@ -92,6 +92,29 @@ def test_unused_refuse_logins_is_reported(broker):
     assert "ann" in only(broker)
 
 
+def test_block_that_no_publisher_meets_is_reported(broker):
+    publish(broker)
+    broker.faults.block()
+    assert only(broker) == "faults.block() never fired: no client published while it lasted"
+
+
+@pytest.mark.parametrize("address", [lambda it: it, lambda it: it.url, lambda it: it.native_url])
+def test_block_fires_when_a_publisher_waits(broker, address):
+    with Connection(address(broker)) as connection:
+        orders = connection.SimpleQueue("orders")
+        broker.faults.block()
+        with suppress(MiniBrokerClientError):
+            orders.put(7, timeout=0.01)
+        assert broker.faults.not_happened == []
+        broker.faults.release()
+
+
+def test_faults_without_a_trigger_can_be_optional(broker):
+    broker.faults.block().optional()
+    broker.faults.refuse_logins().optional()
+    assert broker.faults.not_happened == []
+
+
 @pytest.mark.parametrize("taken_back", [False, True])
 def test_fired_random_and_optional_faults_are_not_reported(broker, taken_back):
     broker.faults.on("publish", queue="orders").nack().times(5)

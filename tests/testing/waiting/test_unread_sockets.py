@@ -158,7 +158,7 @@ def test_fault_history_includes_data_sent_after_the_fault(
 
 @pytest.mark.parametrize(
     "go_wrong",
-    [TestBroker.kill, lambda it: it.faults.now().abort(), lambda it: it.faults.block()],
+    [TestBroker.kill, lambda it: it.faults.now().abort(), lambda it: it.faults.block().optional()],
     ids=["kill", "abort", "block"],
 )
 def test_pending_data_is_read_before_an_immediate_fault(
