@@ -255,6 +255,7 @@ class ManualClock:
 
         Raises:
             ValueError: The duration is negative or invalid.
+            NotSettled: A consumer of a `TestBroker` is still busy after the default timeout.
             RuntimeError: `advance` was called from code that `advance` is running.
         """
         milliseconds = parse_duration(duration)

@@ -125,16 +125,12 @@ def _assert_queue(target: Target, request: Request) -> object:
 def _settle(target: Target, request: Request) -> object:
     broker, name = target.broker, target.at(request.vhost).name
     chosen = name if request.has("vhost") else None
-    warnings: list[str] = []
     conditions = SettleRequest(
         lambda: [each for each in list(broker.vhosts.values()) if chosen in {None, each.name}],
         split_commas(request.string("consumed", "")),
         request.boolean("wait_for_reconnect", default=True),
-        warnings.append,
     )
     broker.settler.settle(conditions, request.number("timeout", 5.0), None)
-    if warnings:
-        return {"settled": False, "next_deadline": target.deadline, "warning": warnings[0]}
     return {"settled": True, "next_deadline": target.deadline}
 
 

@@ -8,15 +8,14 @@ process cannot be inspected, so its consumers count as busy while they hold a de
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 from ...clock import ManualClock
-from ...common.advice import caller_location, warn_at
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
+from ..formatting import section
 from ..waiting.activity import Activity, Busy, Scope
 from ..waiting.deadline import Deadline
 from ..waiting.threads import (
@@ -28,7 +27,7 @@ from ..waiting.threads import (
     wait_until_idle,
 )
 from ..waiting.unread_bytes import unread_by_clients
-from .settler import Settler, blocked_loop_hint
+from .settler import SLOW_CONSUMER_HINT, NotSettled, Settler, blocked_loop_hint
 
 BUSY_THREAD_TIMEOUT = 0.25
 """Seconds that one `advance` waits for busy threads when no delivery is unacked."""
@@ -40,8 +39,6 @@ INITIAL_DELAY_FACTOR, MAX_INITIAL_DELAY = 0.5, 0.002
 """The delay before the first check, as a fraction of the last wait, and its maximum in seconds."""
 IN_PROGRESS = Busy.OTHER_PROCESSES | Busy.SENT_TO_CLIENTS | Busy.HANDLERS | Busy.SENT_TO_BROKER
 """The reasons why deliveries may still be in progress although all threads are idle."""
-WARNING_STACKLEVEL = 6
-"""The `stacklevel` that attributes a warning to the test's call of `advance`."""
 
 
 class ClockWaits:
@@ -66,10 +63,11 @@ class ClockWaits:
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         self._external_timeout: float | None = None
-        self._warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
+        self._warn: Callable[[str], object] | None = None
+        """If set, the clock moves on without another process, and passes a warning to this."""
         clock._before_advance.append(self._before_advance)
         clock._settle_hooks.append(self._after_step)
-        clock._time_listeners.append(self._warn_about_blocked_loop)
+        clock._time_listeners.append(self._check_event_loop)
 
     def close(self) -> None:
         """Remove the hooks from the clock. Calling this again has no effect."""
@@ -77,11 +75,14 @@ class ClockWaits:
         with suppress(ValueError):
             clock._before_advance.remove(self._before_advance)
             clock._settle_hooks.remove(self._after_step)
-            clock._time_listeners.remove(self._warn_about_blocked_loop)
+            clock._time_listeners.remove(self._check_event_loop)
 
     @contextmanager
     def for_other_processes(self, timeout: float, warn: Callable[[str], object]) -> Iterator[None]:
-        """Set the wait for consumers in other processes, and the recipient of its warning."""
+        """Move on with a warning if a consumer in another process needs more than `timeout`.
+
+        This is for the control API, whose caller may itself hold a delivery.
+        """
         before = self._external_timeout, self._warn
         self._external_timeout, self._warn = timeout, warn
         try:
@@ -115,8 +116,8 @@ class ClockWaits:
         self._handled_count = self._recorder.sent_to_clients
         return True
 
-    def _warn_about_blocked_loop(self, _: int) -> None:
-        """Warn if the clock advanced while it was blocking the event loop of a consumer."""
+    def _check_event_loop(self, _: int) -> None:
+        """Raise if the clock advanced while it was blocking the event loop of a consumer."""
         sent = self._recorder.sent_to_clients
         if self._checked_count == sent:
             return
@@ -128,12 +129,8 @@ class ClockWaits:
         task_pending = has_unstarted_task()  # a task may be about to process data that was read
         held = [each for each in self._held() if task_pending or each.connection in unread]
         if held:
-            lines = [
-                hint,
-                "the clock advanced without waiting for:",
-                *self._activity.describe_unacked(held),
-            ]
-            warn_at("\n  ".join(lines), caller_location())
+            lines = section("the clock could not wait for", self._activity.describe_unacked(held))
+            raise NotSettled("\n".join([*lines, hint]))
 
     def _wait(self) -> None:
         deadline, external_deadline = Deadline(None), Deadline(self._external_timeout)
@@ -159,7 +156,7 @@ class ClockWaits:
                 if not external_deadline.remaining:
                     self._skip_external(external, external_deadline)
             elif not deadline.remaining:
-                self._skip_with_warning(held)
+                _fail_for(deadline, self._activity.describe_unacked(held))
                 return
             self._settler.wait_for_change()
 
@@ -168,8 +165,7 @@ class ClockWaits:
         scope, waited = self._scope(Busy.CALLBACKS), False
         while self._activity.may_run_callbacks(scope) and self._activity.is_busy(scope):
             if not deadline.remaining:
-                if text := self._activity.abandon_callbacks(scope, "the clock"):
-                    self._warn(text)
+                _fail_for(deadline, self._activity.reasons(scope))
                 break
             waited = True
             self._settler.wait_for_change()
@@ -231,22 +227,19 @@ class ClockWaits:
         return recorder.changes != before
 
     def _skip_external(self, held: dict[Channel, Entry], deadline: Deadline) -> None:
-        """Stop waiting for consumers in other processes, and emit a warning."""
+        """Stop waiting for consumers in other processes with a warning, or else raise."""
+        reasons = self._activity.describe_unacked(held)
+        if self._warn is None:
+            raise NotSettled(_too_slow(deadline, reasons))
         self._skipped.update(held)
-        lines = [
-            f"the clock stopped waiting for another process after {deadline.seconds:g} seconds:",
-            *self._activity.describe_unacked(held),
-            "increase the timeout, or use ignore_unacked if it holds these messages on purpose",
-        ]
-        self._warn("\n  ".join(lines))
+        self._warn(_too_slow(deadline, reasons, "pass a longer timeout, or post /ignore_unacked"))
 
-    def _skip_with_warning(self, held: dict[Channel, Entry]) -> None:
-        """Stop waiting for consumers that take too long, and emit a warning."""
-        if not held:
-            return
-        self._skipped.update(held)
-        lines = [
-            "the clock stopped waiting for consumers that are still busy:",
-            *self._activity.describe_unacked(held),
-        ]
-        warnings.warn("\n  ".join(lines), stacklevel=WARNING_STACKLEVEL)
+
+def _fail_for(deadline: Deadline, reasons: Iterable[str]) -> None:
+    if found := list(reasons):
+        raise NotSettled(_too_slow(deadline, found))
+
+
+def _too_slow(deadline: Deadline, reasons: Iterable[str], hint: str = SLOW_CONSUMER_HINT) -> str:
+    heading = f"the clock stopped waiting for consumers after {deadline.seconds:g} seconds"
+    return "\n".join([*section(heading, reasons), hint])

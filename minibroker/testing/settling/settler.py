@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 
 from ...broker.broker import Broker
 from ...clock import ManualClock
-from ...common.advice import caller_location, warn_at
 from ...history.trail import format_time
 from ...model.vhost import VHost
 from ..faults import Faults
@@ -39,6 +38,10 @@ RECONNECT_HINT = (
     "if the consumer is not expected to reconnect, pass wait_for_reconnect=False; if it waits "
     "before it reconnects, pass a longer timeout"
 )
+SLOW_CONSUMER_HINT = (
+    "raise minibroker_timeout for a slow consumer, or call ignore_unacked(queue) if it blocks or "
+    "holds messages on purpose"
+)
 
 
 class NotSettled(AssertionError, TimeoutError):
@@ -62,8 +65,6 @@ class SettleRequest:
     vhosts: Callable[[], list[VHost]]
     consumed: Collection[str] = ()
     wait_for_reconnect: bool = True
-    warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
-    """Receives the report about consumers that are still in a callback."""
 
 
 def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
@@ -215,18 +216,20 @@ class Settler:
             ]
 
     def _on_timeout(self, request: SettleRequest, scope: Scope, deadline: Deadline) -> None:
-        """Raise `NotSettled`, or only warn about running callbacks."""
+        """Raise `NotSettled`, unless the clients have just settled."""
         __tracebackhide__ = True
         reconnects = self._faults.reconnects
         with self._changed:
             is_awaited = Busy.RECONNECTS in scope.kinds and not self._faults.clients.down
             missing = reconnects.missing(request.vhosts()) if is_awaited else {}
-        hints = "" if scope.in_own_loop else blocked_loop_hint(), RECONNECT_HINT * bool(missing)
+        hints = (
+            "" if scope.in_own_loop else blocked_loop_hint(),
+            RECONNECT_HINT * bool(missing),
+            SLOW_CONSUMER_HINT * self._activity.is_busy(replace(scope, kinds=Busy.CALLBACKS)),
+        )
         error = self._not_settled(request, scope, deadline, "\n".join(filter(None, hints)))
-        if missing or not self._is_settled(request, replace(scope, kinds=IN_FLIGHT)):
+        if not self._is_settled(request, scope):
             raise error
-        if text := self._activity.abandon_callbacks(scope, "settle"):
-            request.warn(text)
 
     def wait_for_change(self, seconds: float = SHORT_POLL_INTERVAL) -> None:
         """Block until the broker's state changes, but for at most `seconds`."""

@@ -128,7 +128,6 @@ class Activity:
         """The patterns from `ignore_unacked`, by virtual host."""
         self._parked: list[Callable[[Entry], bool]] = []
         self._tasks: list[Callable[[], list[str]]] = []
-        self._abandoned_callbacks: set[FrameType] = set()
 
     @contextmanager
     def customized(
@@ -317,26 +316,14 @@ class Activity:
 
     def _callbacks(self, scope: Scope) -> set[FrameType]:
         running = running_callbacks(scope.in_own_loop)
-        self._abandoned_callbacks &= running
         for _ in range(1, CALLBACK_SCANS):
-            if running - self._abandoned_callbacks:
+            if running:
                 break
             is_idle = wait_until_idle(scope.thread_timeout)
             running = running_callbacks(scope.in_own_loop)
             if not is_idle:
                 break
-        return running - self._abandoned_callbacks
-
-    def abandon_callbacks(self, scope: Scope, waiter: str) -> str:
-        """Stop counting the running callbacks. Return a warning about them, or "" for none."""
-        running = self._callbacks(scope) if self.may_run_callbacks(scope) else set()
-        self._abandoned_callbacks |= running
-        names = ", ".join(sorted({each.f_code.co_qualname for each in running}))
-        return names and (
-            f"{waiter} stopped waiting for callbacks that are still running: {names}\n  increase "
-            "the timeout, or use ignore_unacked for the queues of auto-ack consumers that block "
-            "on purpose"
-        )
+        return running
 
 
 # -- descriptions of the messages in flight; call with the broker's lock held

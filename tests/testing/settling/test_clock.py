@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from queue import SimpleQueue
 from typing import Any
 
@@ -17,9 +17,9 @@ import pika
 import pytest
 
 from minibroker import ManualClock
-from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker.testing.settling import clock_waits
+from minibroker.testing.settling.settler import NotSettled
 from minibroker.testing.waiting import deadline
 from minibroker.testing.waiting.threads import wait_until_idle
 from minibroker_client import Connection, Queue
@@ -198,7 +198,7 @@ async def auto_ack_with_aio_pika(url, handle):
 @pytest.mark.parametrize(
     "consume", [auto_ack_with_pika, auto_ack_with_our_client, auto_ack_with_aio_pika]
 )
-def test_blocked_auto_ack_callback_is_waited_for_once_or_named(broker, monkeypatch, consume):
+def test_blocked_auto_ack_callback_is_waited_for_or_named(broker, monkeypatch, consume):
     started, service, ends = threading.Semaphore(0), SimpleQueue(), []
     start = broker.clock.now()
 
@@ -226,11 +226,11 @@ def test_blocked_auto_ack_callback_is_waited_for_once_or_named(broker, monkeypat
             assert started.acquire(timeout=100)
             assert wait_until_idle(100)
             patch.setattr(deadline, "_default_timeout", [0.05])
-            with pytest.warns(UsageWarning, match="still running: .*(handle|on_message)") as caught:
+            with pytest.raises(NotSettled, match=r"callback .*(handle|on_message) is running"):
                 broker.clock.advance("1m")
-            patch.setattr(broker.settler, "wait_for_change", pytest.fail)  # must not wait again
+            patch.setattr(broker.settler, "wait_for_change", pytest.fail)
+            broker.ignore_unacked("jobs")
             broker.clock.advance("1m")
-            assert [each.filename for each in caught] == [__file__]
 
 
 @pytest.mark.parametrize(
@@ -253,9 +253,10 @@ def test_settle_waits_for_an_auto_ack_callback_or_names_it(broker, monkeypatch, 
         publish(broker, "jobs")
         assert started.acquire(timeout=100)
         assert wait_until_idle(100)  # the server may not have returned from its write yet
-        with pytest.warns(UsageWarning, match="settle stopped .* running: .*(handle|on_message)"):
+        with pytest.raises(NotSettled, match=r"(?s)(handle|on_message) is run.*ignore_unacked"):
             broker.settle(0.01)
-        broker.settle(60)  # would warn again if it still waited for the callback
+        broker.ignore_unacked("jobs")
+        broker.settle(60)
 
 
 def test_settle_async_waits_for_an_auto_ack_callback_in_its_own_loop(broker):
@@ -384,8 +385,8 @@ def test_advance_async_lets_consumers_in_the_same_loop_work(broker: TestBroker) 
     ("seconds", "named"), [(60, False), (61, True)], ids=["at the last moment", "on the way"]
 )
 @requires("list of the sockets of a process")
-def test_warning_names_a_consumer_whose_event_loop_is_blocked(
-    broker: TestBroker, recwarn: pytest.WarningsRecorder, seconds: int, named: bool
+def test_error_names_a_consumer_whose_event_loop_is_blocked(
+    broker: TestBroker, seconds: int, named: bool
 ) -> None:
     async def handle(message: aio_pika.abc.AbstractIncomingMessage) -> None:
         await message.ack()
@@ -395,18 +396,16 @@ def test_warning_names_a_consumer_whose_event_loop_is_blocked(
             queue = await (await connection.channel()).get_queue("jobs")
             await queue.consume(handle, consumer_tag="biller")
             publish(broker, "wait")
-            broker.clock.advance(seconds)
+            raises = pytest.raises(NotSettled, match=r"(?s)'biller'.*advance_async\(\)")
+            with raises if named else nullcontext():
+                broker.clock.advance(seconds)
             await broker.settle_async()
 
     asyncio.run(run())
-    caught = [(each.filename, str(each.message)) for each in recwarn]
-    assert [file for file, text in caught if "advance_async()" in text and "'biller'" in text] == (
-        [__file__] if named else []
-    )
 
 
 @requires("list of the sockets of a process")
-def test_warning_names_a_consumer_whose_handler_has_not_started(
+def test_error_names_a_consumer_whose_handler_has_not_started(
     broker: TestBroker,
 ) -> None:
     async def handle(message: aio_pika.abc.AbstractIncomingMessage) -> None:
@@ -422,16 +421,14 @@ def test_warning_names_a_consumer_whose_handler_has_not_started(
                 # This task runs first in each iteration, so the new one has not started yet.
                 while asyncio.all_tasks() <= earlier:
                     await asyncio.sleep(0)
-            with pytest.warns(UsageWarning, match="advance_async"):
+            with pytest.raises(NotSettled, match="advance_async"):
                 broker.clock.advance("1m")
             await broker.settle_async()
 
     asyncio.run(run())
 
 
-def test_no_warning_for_a_coroutine_that_holds_a_delivery_and_advances(
-    broker: TestBroker, recwarn: pytest.WarningsRecorder
-) -> None:
+def test_coroutine_that_holds_a_delivery_can_advance_the_clock(broker: TestBroker) -> None:
     async def run() -> None:
         async with await aio_pika.connect(broker.url) as connection:
             queue = await (await connection.channel()).get_queue("jobs")
@@ -442,7 +439,6 @@ def test_no_warning_for_a_coroutine_that_holds_a_delivery_and_advances(
                 await message.ack()
 
     asyncio.run(run())
-    assert not [each for each in recwarn if issubclass(each.category, UsageWarning)]
 
 
 WORKER_PROGRAM = """
@@ -462,7 +458,7 @@ channel.start_consuming()
 
 
 @pytest.mark.integration
-def test_clock_waits_for_a_consumer_in_another_process_or_warns(
+def test_clock_waits_for_a_consumer_in_another_process_or_raises(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", WORKER_PROGRAM, broker.url])
@@ -475,8 +471,9 @@ def test_clock_waits_for_a_consumer_in_another_process_or_warns(
         broker.vhosts["/"].queues["wait"].purge()
         monkeypatch.setattr(deadline, "_default_timeout", [0.05])
         publish(broker, "jobs", b"hold")
-        with pytest.warns(UsageWarning, match="(?s)another process after 0.05 .* b'hold'"):
+        with pytest.raises(NotSettled, match=r"(?s)after 0.05 .* b'hold'"):
             broker.clock.advance("1s")
+        broker.ignore_unacked("jobs")
         broker.settler.wait_for_change = pytest.fail  # type: ignore[method-assign]  # must not wait again
         broker.clock.advance("1s")
     finally:
@@ -536,7 +533,7 @@ def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroke
         released.set()
 
 
-def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
+def test_slow_consumer_stops_the_clock_unless_it_is_ignored(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deadline, "_default_timeout", [0.05])
@@ -548,15 +545,15 @@ def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
 
     with blocking_worker(broker.url, "jobs", hang):
         publish(broker, "jobs")
-        with pytest.warns(UserWarning, match="stopped waiting for consumers") as caught:
+        start = broker.clock.now()
+        with pytest.raises(NotSettled, match="stopped waiting for consumers") as caught:
             broker.clock.advance("1m")
+        assert broker.clock.now() == start
+        broker.ignore_unacked("jobs")
         broker.clock.advance("1m")
         done.set()
-    (warning,) = caught
-    assert "consumer 'ctag1." in str(warning.message)
-    assert "of connection " in str(warning.message)
-    assert "holds 1 unacked from queue 'jobs': b'7'" in str(warning.message)
-    assert warning.filename == __file__
+    assert "consumer 'ctag1." in str(caught.value)
+    assert "holds 1 unacked from queue 'jobs': b'7'" in str(caught.value)
 
 
 @requires("list of the sockets of a process")
