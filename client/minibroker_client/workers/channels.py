@@ -29,8 +29,11 @@ class Channels(ABC):
         """Execute a method, and return its reply."""
 
     @abstractmethod
-    async def run_blocking(self, function: Callable[[bool], Any]) -> Any:
-        """Call a function whose flag allows it to block. Without that, it may return `None`."""
+    async def run_in_process(self, function: Callable[[bool], Any]) -> Any:
+        """Call a function of an in-process broker, and return its result.
+
+        The function's argument says whether it may block. If not, it returns `None` instead.
+        """
 
     @abstractmethod
     async def send_batch(

@@ -14,7 +14,10 @@ type Url = str | Sequence[str] | EmbeddedBroker
 
 
 def needs_loop(url: Url, options: Mapping[str, Any] | None) -> bool:
-    """Return whether a connection has work between calls: a network's, or the application's."""
+    """Return whether a blocking client requires an event loop in a background thread.
+
+    It does for heartbeats, failover and backends, and to call flow control callbacks between sends.
+    """
     if options and (options.get("on_blocked") or options.get("on_unblocked")):
         return True
     urls, broker = destinations(url)

@@ -85,13 +85,9 @@ class Schedule:
         due = due if latest is None else min(due, latest)
         times = {SCHEDULE_DUE: due, SCHEDULE_PREVIOUS: previous}
         headers = {name: to_datetime(time).isoformat() for name, time in times.items() if time}
-        outgoing = OutgoingJob(
-            self._queue, delay=min(max(due - now, 0), MAX_JOB_DELAY), serializer="json",
-            headers=self._headers | headers | {CONDITION: str(condition)},
-        )  # fmt: skip
-        message = outgoing.encode(to_datetime(due, self._timetable.zone), SCHEDULE_ID)
-        declare = partial(self._queues.declare_work, session)
-        await until_unlocked(session.send_later, outgoing, message, declare)
+        headers |= self._headers | {CONDITION: str(condition)}
+        body, delay = to_datetime(due, self._timetable.zone), min(max(due - now, 0), MAX_JOB_DELAY)
+        await _send_run(session, self._queues, body, delay, headers)
 
     async def _now(self, session: Session) -> int:
         return int(await session.dialect.job_requests().perform(JobRequest("time", self._queue)))
@@ -109,11 +105,16 @@ async def leave_to_other_workers(job: Job) -> None:
         return
     await session.dialect.job_requests().perform(JobRequest("index", queue, states=STATES))
     headers = {SCHEDULE_DUE: job.headers[SCHEDULE_DUE], CONDITION: str(Condition("waiting", queue))}
-    outgoing = OutgoingJob(queue, delay=CLAIM_TIME, serializer="json", headers=headers)
-    message = outgoing.encode(job.message.payload, SCHEDULE_ID)
-    declare = partial(job.queues.declare_work, session)
     with job.handling(COPY):
-        await until_unlocked(session.send_later, outgoing, message, declare)
+        await _send_run(session, job.queues, job.message.payload, CLAIM_TIME, headers)
+
+
+async def _send_run(
+    session: Session, queues: HandlerQueues, body: Any, delay: int, headers: dict[str, Any]
+) -> None:
+    outgoing = OutgoingJob(queues.handler.queue, delay=delay, serializer="json", headers=headers)
+    message, declare = outgoing.encode(body, SCHEDULE_ID), partial(queues.declare_work, session)
+    await until_unlocked(session.send_later, outgoing, message, declare)
 
 
 def _time_in(headers: Mapping[str, Any], name: str) -> int:

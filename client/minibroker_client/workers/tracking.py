@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .schedules import Schedule
 
 INTERVAL = 60.0
-"""Seconds after which a worker notices a purged run, another schedule or a changed clock."""
+"""Seconds after which a worker notices a deleted run, another schedule or a changed clock."""
 
 
 class Tracking:

@@ -17,7 +17,7 @@ from ...settings.entry_points import WORKER
 from ..destination import Url
 from .caller_requests import CallerRequests, is_inside_operation
 from .job_control import JobControl
-from .requests import BLOCKING, BUSY, check_reachable
+from .requests import JOB_TIMEOUT_REASON, SEND_TIMEOUT_REASON, check_reachable
 from .sender import JobSender
 
 
@@ -31,7 +31,7 @@ class CallerClient(JobControl):
         connection = partial(
             CallerRequests, place, options, settings, prepare_accept_content(accept)
         )
-        self._sends, self._jobs = connection(BLOCKING), connection(BUSY)
+        self._sends, self._jobs = connection(SEND_TIMEOUT_REASON), connection(JOB_TIMEOUT_REASON)
         """Separate, because a server does not read from a blocked sender's connection."""
         self._latest_sender = JobSender(self._sends)
         self._send = self._latest_sender.send

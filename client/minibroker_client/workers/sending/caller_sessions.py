@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.common.green import patches_threads
 from minibroker.common.interrupts import interruptible, uninterruptible
-from minibroker.common.real_time import monotonic
 from minibroker.errors import PublisherBlocked, PublisherRefused
 from minibroker.wire.amqp import spec
 
@@ -23,7 +22,7 @@ from ...local.facts import CLAIM_INTERVAL, LocalFacts
 from ...settings.parameters import Parameters
 from ...transport import get_transport, steps
 from ...transport.base import Address, ClientChannel, ClientConnection, Listener, Returned
-from ...transport.deadlines import current_deadline
+from ...transport.deadlines import current_deadline, time_until
 from ...transport.facts import BrokerFacts
 from ..channels import Channels
 from ..dialects import dialect_for
@@ -45,7 +44,7 @@ FROM_THE_BROKER = (
 
 def time_left() -> float:
     """Return the seconds until the caller's deadline."""
-    return max(0.0, (current_deadline.get() or 0) - monotonic())
+    return time_until(current_deadline.get()) or 0.0
 
 
 class CallerSession(Channels, BrokerFacts):
@@ -92,7 +91,7 @@ class CallerSession(Channels, BrokerFacts):
             self._idle.append(channel)
 
     @interruptible
-    async def run_blocking(self, function: Callable[[bool], Any]) -> Any:
+    async def run_in_process(self, function: Callable[[bool], Any]) -> Any:
         """Call a function in this thread, where it may block."""
         return function(True)
 
