@@ -151,7 +151,8 @@ QUEUE_ARGUMENTS = {
         Argument("x-consumer-timeout", QUORUM,
                  "how long a delivery may stay unacked, in milliseconds; applies to every queue "
                  "type up to 4.2; ignored in 3.10",
-                 checks.check_not_negative, "lower wins", profile_flag="consumer_timeout_cancels"),
+                 checks.check_not_negative, "lower wins", profile_flag="consumer_timeout_cancels",
+                 on_backends="supported"),
         Argument("x-consumer-disconnected-timeout", QUORUM,
                  "validated and compared; no effect on a single node; ignored before 4.3",
                  checks.check_not_negative, "ignored", profile_flag="consumer_timeout_cancels",

@@ -41,6 +41,10 @@ def test_an_argument_that_no_backend_enforces_is_rejected(argument: str) -> None
     assert text.startswith(f"queue 'jobs': {argument} is not supported on this backend")
 
 
+def test_a_consumer_timeout_for_long_jobs_is_accepted() -> None:
+    assert check_queue(QueueDeclare("q", arguments={"x-consumer-timeout": 1_800_000}), ALL) is None
+
+
 def test_a_new_argument_is_rejected_until_it_declares_support(monkeypatch) -> None:
     monkeypatch.setitem(QUEUE_ARGUMENTS, "x-new", Argument("x-new", KINDS, "a new feature"))
     assert "x-new is not supported" in check_queue(QueueDeclare("q", arguments={"x-new": 1}), ALL)

@@ -8,11 +8,15 @@ from typing import Any
 from minibroker.model.arguments import QueueSettings
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.message import Message, parse_cc_bcc
+from minibroker.model.profile import get_profile
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
 from ...remote.driver import Driver, Features, SupportsExpiry
 from .priority_levels import MAX_PRIORITY, level_names
+
+MIN_CONSUMER_TIMEOUT = get_profile().consumer_timeout
+"""A broker's default. A backend has no timeout, which suits a program that only raises it."""
 
 
 def check_queue(method: QueueDeclare, features: Features) -> str | None:
@@ -24,6 +28,12 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
                 f"queue {name!r}: {argument} is not supported on this backend: remove it, or use a "
                 "broker"
             )
+    timeout = arguments.get("x-consumer-timeout")
+    if isinstance(timeout, int) and timeout < MIN_CONSUMER_TIMEOUT:
+        return (
+            f"queue {name!r}: x-consumer-timeout is not supported on this backend, where a running "
+            "consumer keeps its messages: remove it, and give the handler a timeout"
+        )
     if arguments.get("x-queue-type") == "stream":
         return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
     highest = arguments.get("x-max-priority")
