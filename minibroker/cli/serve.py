@@ -58,9 +58,7 @@ def add_options(
         if option.flag:
             target.add_argument(name, action="store_const", const="yes", help=option.help)
             continue
-        value = option.default
-        shown = ",".join(value) if isinstance(value, frozenset | tuple) else value
-        default = "" if value is None else f" (default: {shown})"
+        default = f" (default: {shown})" if (shown := option.describe_default()) else ""
         store = _Once if option.name == "definitions" else "store"
         target.add_argument(
             name,

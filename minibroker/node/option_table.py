@@ -52,6 +52,17 @@ class Option:
         """The name with `_` instead of `-`, as used in Python and in environment variables."""
         return self.name.replace("-", "_")
 
+    def describe_default(self) -> str:
+        """Return the default for the help and the manual, or "" if there is none to show."""
+        value = self.default
+        if value is None or self.flag:
+            return ""
+        text = ",".join(value) if isinstance(value, frozenset | tuple) else str(value)
+        if self.test_default is None:
+            return text
+        with_test = "unlimited" if self.test_default == NO_TIMEOUT else self.test_default
+        return f"{text}; {with_test} with --test"
+
 
 def _number(minimum: int, maximum: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
@@ -226,8 +237,8 @@ _DEFAULTS = ServerSettings()
 OPTIONS = (
     Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, '
            '"*" means all interfaces', "localhost"),
-    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for each port of a "
-           "RabbitMQ configuration that is in use", 5672),
+    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for other configured "
+           "ports that are in use", 5672),
     Option("map-port", _port_mapping, "[HOST:]PORT:CONFIGURED", "listen on PORT instead of a "
            "default or configured port, like a container's port mapping; repeatable",
            repeatable=True),
@@ -240,8 +251,8 @@ OPTIONS = (
            "data directory for durable queues and persistent messages"),
     Option("in-memory", _boolean, "YES", "instead of --data: lose all messages, queues and users "
            "when the broker stops; implied by --test and --port 0", default=False, flag=True),
-    Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk, and so what a confirm "
-           "guarantees: always, interval:MS or never", "always"),
+    Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk: always, interval:MS or "
+           "never", "always"),
     Option("disk-limit", _disk_limit, "SIZE", "with --data: block publishers before the data "
            "directory exceeds this size, at least 1MB"),
     Option("disk-free-limit", _size_or_off, "SIZE", "with --data: block publishers while the disk "
@@ -250,19 +261,19 @@ OPTIONS = (
            "messages instead of blocking publishers; repeatable", repeatable=True),
     Option("profile", parse_profile, "NAME", "RabbitMQ version to emulate: " + ", ".join(PROFILES)
            + "; a version or image tag, such as 3.12-management, selects the closest", DEFAULT),
-    Option("floating-image", _non_empty, "IMAGE", "the image without a fixed version that the "
-           "broker replaces; warn about what the newest profile would reject"),
-    Option("bitnami", _boolean, "YES", "read the environment variables of Bitnami's RabbitMQ "
-           "image, such as RABBITMQ_USERNAME, and use its default login", flag=True),
+    Option("floating-image", _non_empty, "IMAGE", "an image without a fixed version; warn about "
+           "what the newest profile would reject"),
+    Option("bitnami", _boolean, "YES", "use the environment variables and the default login of "
+           "Bitnami's RabbitMQ image", flag=True),
     Option("web-mqtt", _boolean, "YES", "whether the HTTP API's port accepts MQTT over WebSocket: "
            "yes (the default) or no"),
     Option("web-mqtt-port", _address_or_none, "[HOST:]PORT", "also accept MQTT over WebSocket, "
            "usually on port 15675, from web pages of any origin; or none"),
     Option("web-mqtt-path", _non_empty, "PATH", "URL path of the WebSocket on that port", "/ws"),
-    Option("mqtt-vhost", parse_name, "NAME", "virtual host of MQTT clients whose user name does "
-           "not specify one", _DEFAULTS.mqtt_vhost),
-    Option("mqtt-exchange", parse_name, "NAME", "topic exchange that MQTT clients publish and "
-           "subscribe to", _DEFAULTS.mqtt_exchange),
+    Option("mqtt-vhost", parse_name, "NAME", "default virtual host of MQTT clients",
+           _DEFAULTS.mqtt_vhost),
+    Option("mqtt-exchange", parse_name, "NAME", "topic exchange for MQTT clients",
+           _DEFAULTS.mqtt_exchange),
     Option("stomp", _address, "[HOST:]PORT", "also listen for STOMP clients, usually on port "
            "61613, by default on localhost; repeatable; uses TLS if --tls-cert is given",
            repeatable=True),
@@ -280,23 +291,21 @@ OPTIONS = (
            'the HTTP API, such as http://localhost:4200, or "*" for all'),
     Option("cors-max-age", _number(0, 1 << 31), "S", "seconds for which a browser may cache that "
            "permission", _DEFAULTS.cors_max_age),
-    Option("history", _number(0, 10_000_000), "COUNT", "number of recent messages to keep in "
-           "memory for the web UI and `minibroker tail`, or 0 for none; by default 10000 if the "
-           "web UI is enabled"),
+    Option("history", _number(0, 10_000_000), "COUNT", "number of recent messages to keep for "
+           "the web UI and `minibroker tail`; by default 10000 if the web UI is enabled"),
     Option("metrics", _address_or_none, "[HOST:]PORT", "address of the Prometheus metrics "
            "endpoint, which has no login, or none; by default --port plus 10020, on localhost"),
     Option("metrics-per-object", _boolean, "YES", "report each queue, channel and connection "
-           "separately at /metrics, as /metrics/per-object does", default=False, flag=True),
+           "separately at /metrics", default=False, flag=True),
     Option("no-management", _boolean, "YES", "disable the web UI, the HTTP API and the metrics",
            default=False, flag=True),
     Option("user", _user, "NAME:PASSWORD", "create an administrator with full permissions, "
            "instead of guest; repeatable", repeatable=True, secret=True),
     Option("vhost", parse_name, "NAME", "create a virtual host in addition to /; repeatable",
            repeatable=True),
-    Option("definitions", _path, "FILE", "import a definitions file from RabbitMQ or MiniBroker, "
-           "or a directory of such files"),
+    Option("definitions", _path, "FILE", "import a definitions file, or a directory of them"),
     Option("skip-unchanged-definitions", _boolean, "YES", "with --data: import --definitions only "
-           "if they have changed since the last import", default=False, flag=True),
+           "if they have changed", default=False, flag=True),
     Option("default-queue-type", _one_of(*KINDS), "TYPE", "queue type if neither the queue nor "
            "its virtual host sets one: " + ", ".join(KINDS)),
     Option("loopback-users", _names, "NAMES", "comma-separated users that may log in only from "
@@ -354,14 +363,13 @@ OPTIONS = (
            "log: debug, info, warning or error", "info"),
     Option("log-format", _one_of("text", "json"), "FORMAT", "log format: text, or json for one "
            "object per line", "text"),
-    Option("preload", _boolean, "YES", "load all code at the start, so that the broker keeps "
-           "working after its installation is deleted or upgraded", default=False, flag=True),
+    Option("preload", _boolean, "YES", "load all code at the start, so that the installation can "
+           "be deleted or upgraded", default=False, flag=True),
     Option("ready-file", _path, "FILE", "write the server's addresses to this JSON file while it "
            "accepts connections"),
-    Option("parent-pid", _pid, "PID", "shut down, as on SIGTERM, when the process with this "
-           "ID exits"),
-    Option("ctl-dir", _path, "DIR", "accept commands from the stand-ins for rabbitmqctl and the "
-           "other RabbitMQ tools through this directory"),
+    Option("parent-pid", _pid, "PID", "shut down when this process exits"),
+    Option("ctl-dir", _path, "DIR", "directory through which rabbitmqctl and the other RabbitMQ "
+           "tools reach the broker"),
     Option("test", _boolean, "YES", "run a test broker, which records events, uses a manual clock "
            "and is controlled over HTTP", default=False, flag=True),
     Option("clock", _one_of("system", "manual"), "CLOCK", "with --test: manual, which advances "

@@ -68,6 +68,7 @@ def test_a_usage_error_exits_with_2_and_names_the_problem(
         (["tour", "--help"], ["Exit status:"]),
         (["serve", "--help"], ["--port PORT", "(default: 5672)", "MINIBROKER_PORT", "SIGHUP"]),
         (["serve", "--help"], ["or none (default: guest)", "frame size, at least 8192"]),
+        (["serve", "--help"], ["(default: system; manual with --test)"]),
         (["log", "--help"], ["  check ", "  dump ", "  repair "]),
         (["log", "check", "--help"], ["DIR", "Exit status:"]),
         (["log", "dump", "--help"], ["--all", "--body-bytes N", "(default: 64"]),
