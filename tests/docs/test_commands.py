@@ -112,7 +112,7 @@ def test_the_authentication_service_decides_logins_and_permissions(tmp_path: Pat
 
 def test_the_prometheus_example_targets_the_metrics_port() -> None:
     yaml = pytest.importorskip("yaml")
-    (job,) = yaml.safe_load(example("docs/server/metrics.md", "scrape_configs"))["scrape_configs"]
+    (job,) = yaml.safe_load(example("docs/server/http-api.md", "scrape_configs"))["scrape_configs"]
     port = signature(serve_metrics).parameters["port"].default
     assert job["static_configs"][0]["targets"] == [f"localhost:{port}"]
 

@@ -48,7 +48,7 @@ REPLACEMENTS = {
 }
 DEFINITIONS = '{"queues": [{"name": "orders", "vhost": "/", "durable": true}]}'
 OTHER_FILES = {
-    "definitions": {"shop.json": DEFINITIONS},
+    "command-line": {"shop.json": DEFINITIONS},
     "compose": {"test_shop.py": "def test_nothing(): pass\n"},
     "running": {
         "definitions.json": DEFINITIONS,
@@ -220,7 +220,7 @@ def provide_files(page: str, terminal: Terminal) -> None:
         Path(file).write_text(text, encoding="utf-8")
     if name in ("configuration", "tls"):
         provide_certificates(terminal)
-    if name in ("command-line", "web-ui"):
+    if name == "command-line":
         with Broker(data="shop") as broker, broker.connect() as connection:
             connection.channel().declare_queue("orders", durable=True)
 
