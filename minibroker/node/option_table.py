@@ -237,8 +237,8 @@ _DEFAULTS = ServerSettings()
 OPTIONS = (
     Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, '
            '"*" means all interfaces', "localhost"),
-    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for other configured "
-           "ports that are in use", 5672),
+    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for other "
+           "configured ports that are in use", 5672),
     Option("map-port", _port_mapping, "[HOST:]PORT:CONFIGURED", "listen on PORT instead of a "
            "default or configured port, like a container's port mapping; repeatable",
            repeatable=True),
