@@ -26,8 +26,8 @@ DISK_SPACE = "docs/embedding/disk-space.md"
 SHARED = "docs/embedding/shared-directories.md"
 SERVE_COMMANDS = [
     line.partition("#")[0].strip()
-    for page in (DISK_SPACE, "docs/embedding/memory.md")
-    for line in example(page, "minibroker serve").splitlines()
+    for option in ("--disk-limit", "--memory-limit")
+    for line in example(DISK_SPACE, option).splitlines()
 ]
 
 
