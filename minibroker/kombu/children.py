@@ -105,13 +105,13 @@ class ChildGuard:
 
     def check_publish(self, vhost: str, exchange: str, routing_key: str, message: Any) -> None:
         """Raise `amqp.exceptions.NotAllowed` if the parent is waiting for a message, or warn."""
-        if brokers.is_private(self._name):
-            self.active = False
-            return
         is_task = "task" in (message.properties.get(HEADERS) or ())
         is_result = "correlation_id" in message.properties
         if (is_task or is_result) and _is_pool_of_celery_worker(self._name):
             raise exceptions.NotAllowed(fork_error_text(os.getppid()))
+        if brokers.is_private(self._name):
+            self.active = False
+            return
         owner = _owner_of(self._name)
         if owner is not None:
             is_unused = owner[1].get((vhost, exchange, "" if exchange else routing_key))

@@ -5,8 +5,13 @@ from __future__ import annotations
 import multiprocessing
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+
+import minibroker.kombu
+from minibroker.kombu import children
+from minibroker.kombu.conversions import exceptions
 
 pytestmark = pytest.mark.integration
 
@@ -53,3 +58,14 @@ def test_child_fails_unless_it_consumes_its_own_messages(library, method, tmp_pa
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
     assert done.stdout.split() == ["3", "1", "0"], done.stderr
     assert done.stderr.count("are lost") == 1
+
+
+def test_pool_process_cannot_send_a_task_although_its_module_asks_for_the_broker(monkeypatch):
+    monkeypatch.setattr(children, "_is_pool_of_celery_worker", lambda _: True)
+    task = SimpleNamespace(properties={children.HEADERS: {"task": "shop.mail"}})
+    with (
+        minibroker.Broker() as own,
+        minibroker.kombu.use(own),
+        pytest.raises(exceptions.NotAllowed),
+    ):
+        children.ChildGuard("").check_publish("/", "", "celery", task)
