@@ -124,8 +124,8 @@ inserted AS ({statements.insert("$rows", "$bodies", "$channel", is_accepted)})""
         """Return the parameters of `clauses`."""
         rows, bodies = statements.encode_rows(self.batch, max_priorities, self.members)
         death = header_text(_FIRST_DEATH, self.work_queue)
-        values = {"rows": rows, "bodies": bodies, "channel": channel, "own_death": death}
-        return queue_values(self.work_queue) | values
+        own = queue_values(self.work_queue) | {"own_death": death}
+        return own | {"rows": rows, "bodies": bodies, "channel": channel}
 
 
 def split_conditional(batch: Sequence[Outgoing]) -> Iterator[ConditionalPut | list[Outgoing]]:
