@@ -150,6 +150,7 @@ def test_the_policy_can_be_declared_in_a_data_directory(tmp_path, capsys):
     assert "604800000" in capsys.readouterr().out
 
 
+@pytest.mark.broker(expected_errors=ConnectionError)
 def test_a_queues_ttl_excludes_the_delay_and_restarts_with_a_retry(broker, broker_clock):
     queue, runs = Queue("login-codes", message_ttl=600), []
     worker = Worker(broker.url)
@@ -202,6 +203,19 @@ def test_status_429_postpones_a_job(recipe, status, header, postponed, state, de
     if delay:
         assert jobs[0].body["postponed"] == postponed + 1
         assert delay - 30 < (jobs[0].due - datetime.now(UTC)).total_seconds() <= delay + 1
+
+
+@pytest.mark.parametrize(
+    ("parts", "done", "failed"), [(["tea", "coffee"], [9], 0), (["tea", 7], [], 1)]
+)
+def test_the_last_job_waits_for_all_of_its_parts(broker, broker_clock, parts, done, failed):
+    recipe = Recipe(broker.url).load("def add_up")
+    with recipe.client as client, recipe.worker:
+        client.send("totals", client.send_many("lengths", parts, delay=7))
+        broker_clock.advance(6)
+        assert recipe.done == []
+        broker_clock.advance(60)
+        assert (recipe.done, client.job_counts("totals")["failed"]) == (done, failed)
 
 
 @pytest.mark.integration
