@@ -17,18 +17,17 @@ __all__ = ["testing_tables"]
 PAGE = """
 ## Lint rules
 
-[`broker.lint()`](../testing/diagnostics.md#lint) checks these rules
+[`broker.lint()`](../testing/test-kit.md#lint) checks these rules
 by default:
 {rules}
-These rules are checked only if you list them in `also`:
+These rules apply only if listed in `also`:
 {optional}
 ## HTTP routes
 
-These are the routes of the control API of [`minibroker serve
---test`](../testing/other-languages.md). Most routes accept a `vhost` field, which defaults to `/`.
-A message body is given in one of three fields: `body` (a string), `body_base64` (bytes) or
-`body_json` (any JSON value). Assertions compare `body_json` with the decoded message body, and the
-other two with its bytes.
+In the [control API](../testing/other-languages.md#the-control-api), `vhost`
+defaults to `/`. A body field is `body` (a string), `body_base64` or `body_json`. Assertions compare
+`body_json` with the decoded body, and the other two with its bytes. A fault must fire unless it is
+`optional`.
 {routes}
 ## Trace events
 

@@ -242,7 +242,7 @@ class Confirmed(Event):
 
 @dataclass(slots=True)
 class Returned(Event):
-    """A mandatory message was returned. A trace stores neither its properties nor its body."""
+    """A mandatory message was returned."""
 
     exchange: str
     routing_key: str
@@ -259,7 +259,7 @@ class Delivered(Event):
     """A message was delivered to a consumer, or fetched (then `consumer_tag` is empty).
 
     `queue` is empty if the start of the consumer was not recorded. With `no_ack`, the delivery is
-    already settled. A trace stores neither its properties nor its body.
+    already settled.
     """
 
     queue: str

@@ -1,4 +1,4 @@
-"""Runs the project files of docs/testing/configuration.md and docs/testing/diagnostics.md."""
+"""Runs the project files of docs/testing/configuration.md, and the lint settings."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_the_unittest_case_passes(tmp_path):
 
 
 def test_lint_fails_only_the_tests_with_findings_that_are_not_ignored(tmp_path):
-    settings = example("docs/testing/diagnostics.md", "minibroker_lint_ignore")
+    settings = example("docs/testing/test-kit.md", "minibroker_lint_ignore")
     (tmp_path / "pyproject.toml").write_text(settings)
     (tmp_path / "test_linted.py").write_text(LINTED)
     output = shell("pytest", tmp_path, status=1)

@@ -60,7 +60,7 @@ def test_the_client_connection_publishes_json(broker, broker_connection):
 
 
 def test_a_copy_of_a_directory_with_a_manual_clock_is_the_state_after_a_kill(tmp_path):
-    """The recipe of docs/testing/crash-recovery.md."""
+    """The recipe of docs/testing/fault-injection.md."""
     clock, before, after = ManualClock(), tmp_path / "before", tmp_path / "after"
     with Broker(data=before, clock=clock) as broker, broker.connect() as connection:
         channel = connection.channel()

@@ -1,4 +1,4 @@
-"""Runs the session and the program of docs/testing/record-and-replay.md."""
+"""Runs the session and the program of "Record and replay" in docs/testing/real-broker.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from minibroker_client import Connection
 from ..support.servers.serve import CliProcess, environment
 from .manual import example, write_files
 
-PAGE = "docs/testing/record-and-replay.md"
+PAGE = "docs/testing/real-broker.md"
 
 
 @pytest.mark.integration

@@ -197,8 +197,8 @@ BROKER_ROUTES = (
         "GET",
         "/queues/{name}/messages",
         _messages,
-        "list the ready `messages` and the `unacked` ones without removing them. `body` is set "
-        "if the body is valid UTF-8; `body_base64` is always set",
+        "list the ready `messages` and the `unacked` ones without removing them. Each has "
+        "`body_base64`, and `body` if it is UTF-8",
         ("vhost", "limit"),
     ),
     Route("DELETE", "/queues/{name}/messages", _purge, "purge a queue", ("vhost",)),
@@ -245,7 +245,7 @@ BROKER_ROUTES = (
         "/reset",
         _reset,
         "close all connections, delete all contents and clear the history; the clock is not "
-        "reset. If a fault has never fired, the reply is 409, but the broker is reset",
+        "reset. The reply is 409 if a fault has never fired",
     ),
     Route("GET", "/vhosts", _vhosts, "list the virtual hosts with their URLs"),
     Route(
@@ -383,10 +383,9 @@ CLOCK_ROUTES = (
         "POST",
         "/clock/advance",
         _advance,
-        "advance the clock `by` a duration (30m, 1h30m, 250ms, or a number of seconds) and fire "
-        "all due timers in order. With `heartbeats`, clients that miss their heartbeats in that "
-        "time are disconnected. At each timer, consumers get `timeout` seconds (0.25 by default) "
-        "to settle their deliveries; if that is not enough, the reply has a `warning`",
+        "advance the clock `by` a duration, such as 1h30m or a number of seconds. With "
+        "`heartbeats`, clients that miss theirs are disconnected. At each timer, consumers get "
+        "`timeout` seconds (default 0.25) for their deliveries, or else the reply has a `warning`",
         ("by", "heartbeats", "timeout"),
     ),
     Route(

@@ -244,11 +244,9 @@ FAULT_ROUTES = (
         "POST",
         "/faults",
         _add,
-        "inject a fault `at` a publish, delivery, ack, get, declare, requeue or connect. It "
-        "fires at the next such event, or at the event with this `number`, counted from now; "
-        "with `every`, at each multiple of `number`. It can also fire several `times` in a row, "
-        "or randomly with a `chance` from 0 to 1. `do` is one action or a list of actions. "
-        "Unless it is `optional`, it must fire before the next `/reset` or `/empty`",
+        "inject a fault `at` a publish, delivery, ack, get, declare, requeue or connect: the "
+        "next one, the one with this `number`, or with `every`, each multiple. It can also fire "
+        "several `times`, or with a `chance` from 0 to 1. `do` is an action or a list of them",
         (*TRIGGER_FIELDS, *FILTER_FIELDS, *ACTION_FIELDS, "optional"),
     ),
     Route(
@@ -289,8 +287,7 @@ FAULT_ROUTES = (
         "POST",
         "/kill",
         _kill,
-        "simulate killing the broker's process, and refuse connections afterward; if `keep` is "
-        "false, only virtual hosts and users survive",
+        "simulate killing the broker; if `keep` is false, only virtual hosts and users survive",
         ("keep",),
     ),
     Route("POST", "/restart", _restart, "restart the broker on the same ports after a kill"),

@@ -206,30 +206,28 @@ QUERY_ROUTES = (
         "POST",
         "/assert/published",
         _assert_published,
-        "assert that a matching message was published; otherwise 409 with the published messages",
+        "assert that a matching message was published",
         (*PUBLISHED_FIELDS, "times", "within"),
     ),
     Route(
         "POST",
         "/assert/not_published",
         _assert_not_published,
-        "assert that no matching message was published; otherwise 409 with the matches. An "
-        "evident mistake in the criteria, such as a misspelled name, is also 409",
+        "assert that no matching message was published, and that the criteria can match",
         (*PUBLISHED_FIELDS, "within"),
     ),
     Route(
         "POST",
         "/assert/dead_lettered",
         _assert_dead_lettered,
-        "assert that a matching message was dead-lettered; otherwise 409 with the actual dead "
-        "letters",
+        "assert that a matching message was dead-lettered",
         (*DEAD_LETTER_FIELDS, "times", "within"),
     ),
     Route(
         "POST",
         "/assert/queue",
         _assert_queue,
-        "assert a queue's counts and bodies; otherwise 409 with its actual state",
+        "assert a queue's counts and bodies",
         QUEUE_FIELDS,
     ),
     Route(
@@ -254,9 +252,8 @@ QUERY_ROUTES = (
         "POST",
         "/empty",
         _empty,
-        "remove all messages and faults and clear the history, while clients stay connected. "
-        "After `timeout` seconds (default 5), 409 with the reasons in `holds`. A fault that "
-        "has never fired is also 409",
+        "remove all messages and faults and clear the history, while clients stay connected; "
+        "409 if they do not settle, or if a fault has never fired",
         ("vhost", "timeout"),
     ),
     Route(
