@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
@@ -182,7 +181,7 @@ class IncomingMessage(ReceivedMessage):
         """Create an async context manager that settles the message when its block ends.
 
         The message is acked if the block succeeds, rejected if it raises, and requeued if it is
-        cancelled.
+        interrupted: by a cancellation, Ctrl-C or `sys.exit`.
 
         Args:
             requeue: Requeue the message if the block raises. By default the broker dead-letters or
@@ -228,7 +227,7 @@ class ProcessBlock:
         try:
             if kind is None:
                 await message.ack()
-            elif issubclass(kind, asyncio.CancelledError):
+            elif not issubclass(kind, Exception):  # an interruption is not the message's fault
                 message.reject(requeue=True)
             else:
                 last_try = self.reject_on_redelivered and message.redelivered
