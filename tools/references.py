@@ -18,11 +18,10 @@ from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
 from minibroker.node.option_table import LISTEN, OPTIONS, USER, Option
 from minibroker.node.rabbitmq_conf import EQUIVALENT_SETTINGS
-from minibroker.server.settings import NO_TIMEOUT
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.network.dialling import TLS_OPTIONS
 from minibroker_client.settings.entry_points import ASYNCIO, BRIDGE, WORKER
-from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
+from minibroker_client.settings.options import ALL, BACKENDS, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
 from minibroker_client.settings.options import Option as TransportOption
 from minibroker_client.settings.queries import SECRETS
@@ -50,7 +49,7 @@ link, or [in the URL](#options-in-urls).
 
 Each transport reads only its own options, so one dict can serve several backends. An unknown option
 raises `ValueError`, unless you use a [custom transport](../backends/writing-a-transport.md).
-Numbers and booleans may be strings, such as `"30"` or `"true"`.
+Numbers and booleans may be strings.
 
 ## Options
 """
@@ -64,12 +63,9 @@ connection. `connect_timeout` and the other options apply only to their URL.
 - Functions, dicts, lists and secrets ({secrets}) require `transport_options`.
 - On SQS, MongoDB, Service Bus and NATS, so do `prefix`, `region`, `envelope` and the options that
   need `envelope`.
-- Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`.
+- An unknown name, or another transport's option, raises `ValueError`.
   MongoDB passes an unknown name to pymongo, and PostgreSQL to libpq.
-- A parameter without a value is ignored with a warning. If it selects the queues or enables TLS, it
-  raises `ValueError`.
-- `as_uri()` omits `heartbeat`, the connect timeout and the `ssl_*` parameters. Use `clone()` to
-  copy a connection.
+- `as_uri()` omits `heartbeat`, the connect timeout and `ssl_*`; `clone()` keeps them.
 
 ## Precedence
 
@@ -81,7 +77,7 @@ The URL overrides `transport_options`, with these exceptions:
 
 Both override the arguments `heartbeat`, `connect_timeout` and `ssl`, but not
 `aio.connect(recover=True)`. If several URLs set an option of the whole connection, the first one
-applies. An option that is overridden for all URLs causes a `UsageWarning`.
+applies.
 
 ## TLS
 
@@ -92,8 +88,7 @@ In a URL, use `ssl=true`, `ssl_ca_certs`, `ssl_certfile`, `ssl_keyfile`, `ssl_ce
 
 Redis accepts redis-py's `ssl_*` arguments instead of `context` and `server_hostname`. With
 Sentinel, `ssl` applies to the master, and `sentinel_kwargs` to Sentinel itself. These backends
-support only some keys. A misspelled key or a `context` raises `ValueError`, and the rest
-cause a warning:
+support only some keys:
 """
 ENTRY_POINTS = """
 ## Differences between entry points
@@ -102,7 +97,6 @@ ENTRY_POINTS = """
 - As in Kombu, `max_retries` and `connect_retries_timeout` do not end `ensure_connection`, `ensure`
   or a `ConsumerMixin`. These have their own limits, and otherwise warn at the first failure.
 - A `Worker` or `JobClient` counts a round of all URLs as one attempt for `max_retries`.
-- A bridge logs an exception from `errback` or `callback`, and continues.
 
 These options are ignored with a `UsageWarning`:
 """
@@ -155,7 +149,7 @@ applies if both the argument and a policy are set, and is empty if policies do n
 setting. An entry in *italics* means that operator policies also support it.
 
 The Backends column marks the arguments that Redis, SQS and the other
-[backends](../backends/overview.md#unsupported-features) reject, or ignore with a warning.
+[backends](../backends/overview.md#unsupported-features) reject.
 """
 EXCHANGES = """
 ## Exchanges and bindings
@@ -190,11 +184,11 @@ def transport_options() -> str:
         "Transport|Keys", ((f"`{name}`", _names(keys)) for name, keys in SUPPORTED_KEYS.items())
     )
     exclusions = (
-        (_names(each.names), entry.name, each.reason)
+        (entry.name, _names(each.names), each.reason)
         for entry in (ASYNCIO, WORKER, BRIDGE)
         for each in entry.exclusions
     )
-    ignored = _table("Options|Entry point|Reason", _merged(exclusions))
+    ignored = _table("Entry point|Options|Reason", _merged(exclusions))
     return f"{head}{TRANSPORTS}{read}{urls}{tls}{ENTRY_POINTS}{ignored}{unread}"
 
 
@@ -213,7 +207,8 @@ def _merged(rows: Iterable[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
 
 def _transport_option(option: TransportOption) -> tuple[str, str, str]:
     where = ALL if option.schemes == ALL else _names(option.schemes.split())
-    with_envelope = ' (only with `envelope="kombu"`)' if option.envelope else ""
+    where = where.replace(_names(BACKENDS.split()), "backends")
+    with_envelope = " (requires `envelope`)" if option.envelope else ""
     return f"`{option.name}`", where, option.description + with_envelope
 
 
@@ -241,14 +236,8 @@ def settings() -> str:
 
 
 def _option(option: Option) -> tuple[str, str, str]:
-    value = option.default
-    default = ", ".join(value) if isinstance(value, frozenset | tuple) else _shown(value)
-    if option.test_default == NO_TIMEOUT:
-        default += "; unlimited with `--test`"
-    elif isinstance(option.test_default, int | str):
-        default += f"; {option.test_default} with `--test`"
     name = option.name if option.flag else f"{option.name} {option.metavar}"
-    return f"`--{name}`", cell(option.help), default
+    return f"`--{name}`", cell(option.help), option.describe_default()
 
 
 def _default_of(setting: Field[Any]) -> str:

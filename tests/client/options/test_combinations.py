@@ -188,7 +188,7 @@ def test_a_url_and_its_options_must_select_the_same_queues(url, name, create):
 
 
 def test_an_ignored_kombu_option_in_a_url_is_rejected_with_the_reason():
-    with pytest.raises(ValueError, match="'socket_timeout' .* fixed at 10 seconds"):
+    with pytest.raises(ValueError, match="'socket_timeout' .* after 10 seconds"):
         Connection("redis://h?socket_timeout=5")
 
 
