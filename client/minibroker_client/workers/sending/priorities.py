@@ -16,7 +16,7 @@ async def check_priorities(session: RequestSession, queue: str, definition: Queu
     Raises `NotFound` if the queue is missing, and its definition has no priorities.
     """
     dialect, given = session.dialect, {} if definition is None else definition._arguments() or {}
-    if _has_priorities(given) or dialect.may_hide_queues:
+    if _has_priorities(given) or dialect.has_implicit_priorities or dialect.may_hide_queues:
         return
     try:
         await session.pool.declare(queue, passive=True)
