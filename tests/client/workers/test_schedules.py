@@ -128,7 +128,10 @@ def test_handler_may_settle_its_run(broker, serve, settle):
             getattr(message, settle)()
 
     serve(run, schedule=3600, pass_message=True)
-    broker.clock.advance("2h")
+    broker.clock.advance("1h")
+    # The clock waits only for unsettled messages, and the successor follows the handler's ack.
+    wait_until(lambda: listed(broker.url, state="delayed"))
+    broker.clock.advance("1h")
     assert hours(runs) == [1] * (1 + (settle == "requeue")) + [2]
 
 
