@@ -133,7 +133,7 @@ def test_an_unknown_mode_or_outcome_is_rejected(event):
 
 @pytest.mark.skipif(not Path("/dev/zero").exists(), reason="requires /dev/zero")
 def test_an_endless_file_is_not_a_trace():
-    with pytest.raises(TraceError, match="/dev/zero: not UTF-8 text"):
+    with pytest.raises(TraceError, match="zero: not UTF-8 text"):
         read_trace("/dev/zero")
 
 

@@ -53,7 +53,7 @@ def test_logs_does_not_show_an_old_log_for_a_broker_in_the_foreground(sh, is_det
     project = sh.running("shop")
     project.run["is_detached"] = is_detached
     project.save()
-    (project.folder / LOG).write_text("line\n")
+    (project.folder / LOG).write_bytes(b"line\n")
     assert sh("logs", status=0 if is_detached else 2) == "line\n" * is_detached
     assert ("without -d" in sh.errors) is not is_detached
 

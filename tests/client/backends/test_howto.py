@@ -31,7 +31,7 @@ BLOCKS = re.findall(
 @pytest.fixture
 def module(tmp_path: Path) -> Path:
     """Write `howto_sqlite.py`, and return its directory."""
-    (tmp_path / "howto_sqlite.py").write_text(BLOCKS[0])
+    (tmp_path / "howto_sqlite.py").write_text(BLOCKS[0], encoding="utf-8")
     return tmp_path
 
 
@@ -55,7 +55,7 @@ def test_the_entry_point_loads_the_driver(module: Path, monkeypatch: pytest.Monk
 def test_the_wrapping_transport_logs_declarations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / "howto_logged.py").write_text(BLOCKS[2])
+    (tmp_path / "howto_logged.py").write_text(BLOCKS[2], encoding="utf-8")
     monkeypatch.syspath_prepend(tmp_path)
     register("logged", "howto_logged")
     caplog.set_level("INFO", "declared")

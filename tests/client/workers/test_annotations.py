@@ -58,7 +58,7 @@ def load(monkeypatch):
 @pytest.fixture(params=["msgspec", "pydantic"])
 def order_source(request, monkeypatch, base):
     """Return the source of a body type, with only one validation library installed."""
-    pytest.importorskip(library := request.param)
+    pytest.importorskip(library := request.param, exc_type=ImportError)  # Wine 8 lacks pydantic
     if (other := "pydantic" if library == "msgspec" else "msgspec") == base:
         pytest.skip(f"requires {other}")
     monkeypatch.setitem(sys.modules, other, None)
