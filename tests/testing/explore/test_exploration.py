@@ -529,7 +529,7 @@ class TestOptions:
         broker.assert_published(body=7)
 """
         result = explore(marked("include_connections=['*']", test))
-        result.stdout.fnmatch_lines(["fault exploration found 1 problem: no confirms"])
+        result.stdout.fnmatch_lines(["Note: error in the caller*", "*Same cause: nack:*"])
 
     @pytest.mark.parametrize(
         ("options", "text"),
