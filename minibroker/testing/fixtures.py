@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from ..clock import Clock, ManualClock, SystemClock
-from ..common.advice import warn_at
 from ..model.profile import get_profile
 from ..snapshots import Snapshot
 from .kit_broker import AMQP_PORT, TestBroker, TestVHost
@@ -24,7 +23,6 @@ from .plugin_settings import (
     CLOCKS,
     SharedBroker,
     ini_list,
-    location_of,
     marker_settings,
     option_settings,
     reject_advance,
@@ -208,8 +206,7 @@ def _lint(request: pytest.FixtureRequest, target: VHostInspector) -> str:
         return ""
     given = {} if marker is None else marker.kwargs
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
-        text = "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
-        warn_at(text, location_of(request.node))
+        return "@pytest.mark.broker_lint only accepts the keyword arguments ignore and also"
     findings = target.lint(
         [
             *require_list("ignore", given.get("ignore", ())),

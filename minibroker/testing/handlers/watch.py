@@ -91,7 +91,7 @@ class HandlerWatch:
 
     def take(self, expected: ErrorTypes) -> list[str]:
         """Describe the unexpected failures, and start afresh for the next test."""
-        reports = self._failures.take(expected, self.jobs.take())
+        reports = self._failures.take(expected, self.jobs.take() if self.is_enabled else ())
         if self._tasks.running() and self._tasks.lacks_events():
             reports += [] if issubclass(Exception, expected) else [NO_EVENTS]
         self._tasks.clear()
