@@ -134,7 +134,7 @@ class CeleryTasks:
         # Any other task is eager, belongs to an earlier test, or has come from another broker.
         if (attempt := self._attempts.get(task_id)) is not None:
             report = f"the task {attempt.headers['task']} raised {text}"
-            self._failures.add(key or task_id, report, error)
+            self._failures.add(task_id if key is None else key, report, error)
 
     # -- the broker's events
 
