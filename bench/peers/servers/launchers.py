@@ -18,3 +18,5 @@ shared_server, reserved_server = _shared.shared_server, _shared.reserved_server
 rabbitmq_vhost = _shared.rabbitmq_vhost
 url_of = import_module("tests.client.backends.namespaces").url_of
 free_ports = import_module("tests.support.ports").free_ports
+Proxy = import_module("tests.support.proxy").Proxy
+wait_until = import_module("tests.support.waiting").wait_until
