@@ -178,7 +178,9 @@ class TestBroker(Broker, VHostInspector):
         """The broker's fault injection interface and fault history."""
         self._kill_switch: KillSwitch = KillSwitch(self, self._activity, self.faults, self.data)
         self.settler = Settler(self, self._activity, self.faults)
-        self._handlers = HandlerWatch(self.faults, self._activity, self.settler)
+        self._handlers = HandlerWatch(
+            self.faults, self._activity, self.settler, self._expected_errors
+        )
         self._parts = KitParts(
             self, self.recorder, self._activity, self.faults, self.settler,
             EmptyQueries(self._model, self.recorder), self._handlers.jobs,
@@ -546,7 +548,7 @@ class TestBroker(Broker, VHostInspector):
                 handler raised an unexpected exception.
         """
         __tracebackhide__ = True
-        failures = self._handlers.take(self._expected_errors)
+        failures = self._handlers.take()
         self._handlers.close()
         self.faults._when_idle.close()
         self.faults.after_handler.discard_all()

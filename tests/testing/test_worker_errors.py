@@ -109,3 +109,28 @@ def test_each_test_on_a_shared_broker_fails_only_for_its_own_jobs(project):
     """)
     result.assert_outcomes(passed=3, failed=1)
     result.stdout.fnmatch_lines(["*_ test_raises _*", "*raised ZeroDivisionError*"])
+
+
+def test_an_own_test_broker_keeps_its_expected_errors_beside_the_fixtures(project):
+    result = project.run("""
+        import pytest
+        from minibroker.testing import TestBroker
+        from minibroker_client import JobClient, Worker
+
+        @pytest.fixture
+        def own():
+            with TestBroker(expected_errors=ZeroDivisionError) as broker:
+                yield broker
+
+        def test_with_the_fixture(broker): pass
+
+        @pytest.mark.parametrize("order", [0, "text"])
+        def test_with_its_own(own, order):
+            worker = Worker(own.url)
+            worker.handler("orders")(lambda order: 1 / order)
+            with worker, JobClient(own) as client:
+                client.send("orders", order)
+                own.settle()
+    """)
+    result.assert_outcomes(passed=2, failed=1)
+    result.stdout.fnmatch_lines(["*raised TypeError*"])

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 from ...model.connection import Connection
 from ...model.queues import Consumer
-from ..consumers.run import ErrorTypes
+from ..consumers.run import ErrorTypes, checked_error_types
 from ..faults import Faults
 from ..faults.faulty_socket import socket_of
 from ..patches.installer import release
@@ -32,8 +32,11 @@ active: list[HandlerWatch] = []
 class HandlerWatch:
     """The frameworks' handlers on one test broker. It costs nothing until one connects."""
 
-    def __init__(self, faults: Faults, activity: Activity, settler: Settler) -> None:
+    def __init__(
+        self, faults: Faults, activity: Activity, settler: Settler, expected: ErrorTypes
+    ) -> None:
         self._faults, self._activity, self._settler = faults, activity, settler
+        self._expected = expected
         self._failures = Failures(faults)
         self._tasks = CeleryTasks(self._failures)
         self.jobs = WorkerJobs(faults)
@@ -89,8 +92,9 @@ class HandlerWatch:
             self._settler.catch_up()  # the test or the last task may have sent another
         return bool(self._tasks.running())
 
-    def take(self, expected: ErrorTypes) -> list[str]:
+    def take(self, expected_by_test: ErrorTypes = ()) -> list[str]:
         """Describe the unexpected failures, and start afresh for the next test."""
+        expected = checked_error_types(self._expected, expected_by_test)
         reports = self._failures.take(expected, self.jobs.take() if self.is_enabled else ())
         if self._tasks.running() and self._tasks.lacks_events():
             reports += [] if issubclass(Exception, expected) else [NO_EVENTS]
