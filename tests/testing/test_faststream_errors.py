@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ..support.installed import require_module
+from ..support.platforms import skip_under_wine
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
@@ -76,6 +77,7 @@ def test_red_by_itself(handle): assert handle(KeyError("shown"))
 """
 
 
+@skip_under_wine("FastStream requires pydantic, which Wine 8 cannot load")
 def test_only_an_unexpected_exception_fails_its_test(project):
     require_module("faststream")
     options = "-Wignore", "-rf", "-ominibroker_timeout=30"
