@@ -22,8 +22,8 @@ def requires_queue(
 ) -> bool:
     """Return whether a message is mandatory unless its publisher says otherwise.
 
-    A reply's queue normally ends with a caller that has stopped waiting. A message that resembles
-    a reply is therefore mandatory only if its queue can be declared again.
+    A reply's queue normally ends with a caller that has stopped waiting. A reply is therefore
+    mandatory only if its queue can be declared again.
     """
     name = routing_key
     if exchange:
@@ -34,11 +34,8 @@ def requires_queue(
         name = own[2]
     elif name.__class__ is not str:  # an invalid key is left to the transport's error
         name = str(name)
-    if (
-        (properties.correlation_id is not None and not properties.reply_to)
-        or name in reply_queues
-        or ("amq." in name and name.startswith("amq."))  # the first test is several times faster
-    ):
+    # `in` is several times faster than `startswith`.
+    if name in reply_queues or ("amq." in name and name.startswith("amq.")):
         return _can_recreate(topology.queues.get(name))
     return True
 

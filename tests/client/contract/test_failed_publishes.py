@@ -146,13 +146,12 @@ def test_put_raises_for_a_missing_queue_that_it_may_not_declare(connection):
 @pytest.mark.core
 def test_replies_and_events_without_a_receiver_are_no_errors(connection, default):
     default.publish("", "amq.gen-caller", b"reply")
-    default.publish("", "caller", b"reply", {"correlation_id": "7"})
     default.publish("", "optional", b"1", mandatory=False)
     default.publish("amq.topic", "order.new", b"event")
     connection.close()
 
 
-def test_a_reply_needs_no_correlation_id(connection, default):
+def test_a_reply_to_a_caller_that_has_gone_is_no_error(connection, default):
     caller = f"caller-{uuid4()}"
     default.publish("", "q", b"request", {"reply_to": caller})
     request = default.get("q", no_ack=True)
@@ -191,10 +190,11 @@ def test_a_message_whose_declaration_fails_is_named(default):
     assert (message.payload, message.properties["expiration"]) == (7, "60000")
 
 
-def test_a_request_is_no_reply(connection, default):
-    request = {"correlation_id": "7", "reply_to": "q"}
+@pytest.mark.parametrize("reply_to", [{}, {"reply_to": "q"}], ids=["traced", "request"])
+def test_a_correlation_id_does_not_make_a_message_a_reply(connection, default, reply_to):
+    properties = {"correlation_id": "7", **reply_to}
     with pytest.raises(MessageReturned):
-        publish_and_close(connection, default, "", "service", b"1", request)
+        publish_and_close(connection, default, "", "service", b"1", properties)
 
 
 def test_a_return_callback_runs_even_if_the_program_only_publishes(connection, default):

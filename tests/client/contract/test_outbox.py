@@ -300,7 +300,7 @@ def test_a_publish_with_a_confirm_timeout_is_buffered(start, endpoint, store):
 def test_a_message_for_a_missing_queue_is_reported_unless_it_is_a_reply(start, endpoint, store):
     endpoint.go_down()
     program = start(store)
-    program.channel.publish("", "gone", b"reply", {"correlation_id": "1"})
+    program.channel.publish("", "amq.gen-gone", b"reply")
     program.channel.publish("", "gone", b"job")
     endpoint.come_up()
     with pytest.raises(MessageReturned) as raised:
