@@ -486,7 +486,9 @@ class Channel:
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
-        deleted: spec.QueueDeleteOk = await self._call(spec.QueueDelete(name, if_unused, if_empty))
+        method = spec.QueueDelete(name, if_unused, if_empty)
+        with self._client._lifecycle.deleting_queue(name):
+            deleted: spec.QueueDeleteOk = await self._call(method)
         return deleted.message_count
 
     # -- publishing
@@ -769,7 +771,8 @@ class Channel:
             is_abandoned = not no_ack
             raise
         if lifecycle.state not in {ChannelState.FAILED, ChannelState.CLOSED}:
-            lifecycle.consumers.add(started, consumer, on_cancel)
+            on_end = on_cancel and partial(backlog.on_consumer_ended, consumer, on_cancel)
+            lifecycle.consumers.add(started, consumer, on_end)
         elif on_cancel is not None:  # the channel ended before this task could resume
             self._client._loop.call_soon(on_cancel, started)
         backlog.tag = started

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 from minibroker.common.interrupts import uninterruptible, uninterruptible_if_embedded
 from minibroker.common.publish_roles import hand_out
 
+from ..exceptions import ConsumerCancelled
 from ..lifecycle.consumers import has_delivery_limit
 from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..lifecycle.pulling import has_limit, is_prefetching_harmless
@@ -284,9 +285,10 @@ class QueueIterator:
         return self if self._begun else ForLoopIterator(self)
 
     async def __anext__(self) -> IncomingMessage:
-        """Return the next message. Iteration stops when the broker cancels the consumer.
+        """Return the next message. Iteration stops when this connection deletes the queue.
 
-        Raises the error that closed the channel, or the connection if it is not being recovered.
+        Raises `ConsumerCancelled` if the broker cancels the consumer for another reason, or the
+        error that closed the channel, or the connection if it is not being recovered.
         """
         if asyncio._get_running_loop() is not self._loop:
             self.channel._client._check_loop()
@@ -344,6 +346,11 @@ class QueueIterator:
                 count -= 1
 
     def _end(self, _tag: str = "") -> None:
+        if self._messages.is_lost and not self._ended:
+            self._error = self._error or ConsumerCancelled(
+                f"the broker cancelled the consumer of queue {self._queue.name!r}, which may have "
+                "been deleted. Declare it again, and start a new iterator"
+            )
         self._ended = True
         self._wake(len(self._waiters))
 

@@ -10,6 +10,7 @@ from typing import Any
 from minibroker.common.interrupts import interruptible
 from minibroker.common.publish_roles import hand_out
 
+from ..lifecycle.consumers import CancelCallback, StartedConsumer
 from ..lifecycle.deliveries import DeliveryBuffer
 from .async_message import IncomingMessage
 
@@ -22,7 +23,7 @@ OVERFLOW = 20_000
 class Backlog(DeliveryBuffer[IncomingMessage]):
     """A `DeliveryBuffer` that reports when it is full and when it has room again."""
 
-    __slots__ = ("_on_full", "_on_room", "tag")
+    __slots__ = ("_on_full", "_on_room", "is_lost", "tag")
 
     def __init__(
         self, on_full: Callable[[Backlog], None], on_room: Callable[[Backlog], None]
@@ -30,8 +31,17 @@ class Backlog(DeliveryBuffer[IncomingMessage]):
         super().__init__()
         self.tag = ""
         """The consumer tag, once the consumer has started."""
+        self.is_lost = False
+        """Whether the broker has ended the consumer, and the application did not ask for that."""
         self._on_full = on_full
         self._on_room = on_room
+
+    def on_consumer_ended(
+        self, consumer: StartedConsumer, on_cancel: CancelCallback, tag: str
+    ) -> object:
+        """Record why the consumer has ended, and call its `on_cancel` callback."""
+        self.is_lost = consumer.is_lost
+        return on_cancel(tag)
 
     def put(self, message: IncomingMessage) -> None:
         """Add a message that has arrived."""

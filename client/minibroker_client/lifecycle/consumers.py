@@ -79,6 +79,8 @@ class StartedConsumer:
     """Whether the broker has cancelled the consumer, so that it must not recreate its queue."""
     ends_quietly: bool = False
     """Whether its end is no error: a `SimpleQueue` restarts it, or the client deleted its queue."""
+    is_lost: bool = False
+    """Whether the consumer has ended with its queue, and the application must be notified."""
     rejection: str = ""
     """The broker's reason for rejecting the latest restart, if it has rejected it."""
     redeclarations: int = 0
@@ -261,7 +263,8 @@ class Consumers:
         consumer = self.active.pop(tag, None) or self.missing.pop(tag, None)
         if consumer is not None:
             self._scope.topology.forget_queue(consumer.queue)
-            if not (consumer.ends_quietly or tag in self.cancel_callbacks):
+            consumer.is_lost = not consumer.ends_quietly
+            if consumer.is_lost and tag not in self.cancel_callbacks:
                 self._scope.on_consumer_lost(consumer)
         self._on_queue_gone(tag)
 

@@ -16,6 +16,7 @@ from minibroker.testing import TestBroker
 from minibroker_client import Connection, Queue
 from minibroker_client.aio import pulling
 from minibroker_client.common import drain_consumer
+from minibroker_client.exceptions import ConsumerCancelled
 
 from ..contract.clients import CLIENTS
 from ..contract.endpoints import QUICK_TRANSPORTS, TRANSPORTS, ProxiedEndpoint, open_endpoint
@@ -231,16 +232,28 @@ def test_an_iterator_requeues_a_message_that_is_not_asked_for(client, endpoint, 
 
 @BROKERS
 @ONLY_ASYNCIO
-def test_an_iterator_ends_if_its_queue_is_deleted_between_two_messages(client, endpoint):
+def test_an_iterator_raises_if_its_queue_is_deleted_between_two_messages(client, endpoint):
     channel = open_queue(client, endpoint)
     endpoint.fill("q", BODIES)
     with channel.reader("q") as reader:
         read_and_ack(channel, reader)
         channel.declare_queue("q", passive=True)
         endpoint.observer.delete_queue("q")
-        with pytest.raises(StopAsyncIteration):
+        with pytest.raises(ConsumerCancelled):
             reader.read()
     assert not channel.closed
+
+
+@BROKERS
+@ONLY_ASYNCIO
+def test_an_iterator_ends_if_its_own_connection_deletes_the_queue(client, endpoint):
+    channel = open_queue(client, endpoint)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        read_and_ack(channel, reader)
+        channel.delete_queue("q")
+        with pytest.raises(StopAsyncIteration):
+            list(iter(reader.read, None))
 
 
 def test_a_loop_over_several_queues_takes_one_message_and_alternates(endpoint):
