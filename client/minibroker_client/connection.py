@@ -352,7 +352,6 @@ class Connection:
         except self._engine.temporary_errors as error:
             engine = self._engine
             if transport is not None and isinstance(error, TimeoutError | InternalError):
-                engine.explain_discards(error)
                 raise  # these are retried only if a connection attempt has raised them
             if is_open(transport or lifecycle.transport) or lifecycle.closed or not engine.recovers:
                 engine.on_drain_error(lifecycle)

@@ -15,7 +15,7 @@ from minibroker.common.interrupts import uninterruptible
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 
-from .blocking.pulling import Puller, empty_error
+from .blocking.pulling import Puller
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exceptions import AccessRefused
@@ -175,7 +175,7 @@ class SimpleBase:
                 self.channel._client.drain_events(timeout)
             except TimeoutError:
                 reraise_interrupt()
-                raise empty_error(self.channel, self.queue) from None
+                raise Empty from None
             if not buffer and end is not None:
                 timeout = max(0.0, end - monotonic())
         return buffer.popleft()
@@ -195,7 +195,7 @@ class SimpleBase:
             return self.consumer._hand_out(self.buffer.popleft()) if pulled is None else pulled
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)
         if message is None:
-            raise empty_error(self.channel, self.queue)
+            raise Empty
         return message
 
     def put(

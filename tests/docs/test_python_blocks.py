@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker
-from minibroker_client.local.memory import brokers
 
 from .example_servers import SCHEMES, empty_namespace, with_test_urls
 
@@ -169,8 +168,7 @@ def test_the_profile_applies_to_brokers_that_an_example_creates(profile) -> None
 
 @pytest.fixture
 def example_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Change to an empty directory, and undo an example's SIGTERM handler and named brokers."""
-    monkeypatch.setattr(brokers, "_shared", {})  # an unhandled job keeps a `memory://` broker open
+    """Change to an empty directory, and undo an example's SIGTERM handler."""
     monkeypatch.chdir(tmp_path)
     handler = signal.getsignal(signal.SIGTERM)
     yield

@@ -44,7 +44,7 @@ def open_broker(kind, data):
     with ExitStack() as stack:
         if kind == "memory":
             url = f"memory://t{secrets.token_hex(6)}"
-            stack.enter_context(Connection(url)).connect()  # it closes with its last connection
+            stack.enter_context(Connection(url)).connect()  # or its empty queues would be deleted
             yield url
         elif kind == "file":
             yield data.as_uri()

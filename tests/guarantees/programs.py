@@ -117,7 +117,7 @@ def run_until_killed(program, url, other, *broker_pids):
 
     with Connection(url) as connection:
         if url.startswith("memory:"):
-            connection.connect()  # the broker closes with its last connection
+            connection.connect()  # or the broker would close whenever it is empty
         globals()[program](url, other, kill)
 
 

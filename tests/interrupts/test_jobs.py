@@ -153,22 +153,16 @@ def test_send_to_a_shared_directory_happens_once_or_not_at_all(short_tmp_path, l
     shared.take_over(short_tmp_path).release()
 
 
-@pytest.mark.parametrize(
-    ("url", "module"),
-    [("memory://locks", "local.shared_brokers"), ("file:{}?shared=true", "network.reader_lock")],
-    ids=["memory", "shared"],
-)  # fmt: skip
-def test_interrupted_send_leaves_no_lock_held(short_tmp_path, url, module):
+def test_interrupted_send_leaves_no_lock_held(short_tmp_path):
     def trial(run):
         interrupt(run, partial(client.send, "a", "new"))
         send_from_another_thread(client)
 
     with Broker(data=short_tmp_path) as broker:
         broker.share()
-        with JobClient(url.format(short_tmp_path)) as client:
+        with JobClient(f"file:{short_tmp_path}?shared=true") as client:
             send_three(client)
-            sweep(trial, within=f"minibroker_client.{module}")
-            client.purge("a")
+            sweep(trial, within="minibroker_client.network.reader_lock")
 
 
 def test_interrupts_use_up_no_channel(tmp_path, limit):

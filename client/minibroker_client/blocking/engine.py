@@ -393,11 +393,6 @@ class Engine:
 
     # -- `drain_events`
 
-    def explain_discards(self, error: Exception, queue: str | None = None) -> None:
-        """Add a note to a timeout if a `memory://` broker has discarded the awaited messages."""
-        if (transport := self.lifecycle.transport) is not None:
-            transport.explain_discards(error, queue)
-
     def on_drain_error(self, lifecycle: Lifecycle) -> None:
         """Start new transactions for the consumers, if the application learns of their loss."""
         if self.raises_losses():

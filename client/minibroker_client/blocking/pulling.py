@@ -81,13 +81,6 @@ def _is_test_server(channel: Channel) -> bool:
     return is_test_broker(socket.server_properties)
 
 
-def empty_error(channel: Channel, queue: Queue) -> Empty:
-    """Return the exception for an empty queue, with a note if its messages were discarded."""
-    error = Empty()
-    channel._client._engine.explain_discards(error, queue.name)
-    return error
-
-
 class Puller:
     """Takes single messages from the queues of a `Consumer` that is not started.
 
@@ -261,7 +254,7 @@ class Puller:
         """
         channel, buffer, start = self._channel, self._consumer._buffer, monotonic()
         if end is not None and end <= start and not (channel._transport.closed or self._kept):
-            raise self._empty_error()
+            raise Empty
         arrived: list[Arrival] = []
         temporary: list[str] = []
         deadline, is_waiting = ReplyDeadline(time_until(end)), True
@@ -294,7 +287,7 @@ class Puller:
         if expired and not (valid or buffer):
             # On a socket, `basic.get` must run, because it keeps the order after a late cancel.
             self._has_timed_out = channel._client.capabilities._is_backend
-            raise self._empty_error()
+            raise Empty
         return valid
 
     def _drain_until(self, end: float | None, tags: list[str], arrived: list[Arrival]) -> bool:
@@ -307,9 +300,6 @@ class Puller:
                 reraise_interrupt()
                 return False
         return True
-
-    def _empty_error(self) -> Empty:
-        return empty_error(self._channel, self._consumer.queues[0])
 
     def _start_kept_consumers(self, no_ack: bool) -> list[str]:
         """Make sure that each lasting queue can deliver, and return the running consumers' tags."""

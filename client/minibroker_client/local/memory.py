@@ -3,13 +3,12 @@
 This module and `file`, which builds on it, are the client's link to `minibroker.Broker`.
 
 `memory://name` shares one broker per name within the process. The first connection creates it, and
-it is discarded when the last connection closes. A connection that was given a `Broker` uses that
-broker and leaves it open.
+it is discarded when its last connection closes and it has no messages. A connection that was given
+a `Broker` uses that broker and leaves it open.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -22,6 +21,9 @@ from minibroker.core.local import LocalConnection
 from minibroker.errors import (
     AMQPError,
 )
+from minibroker.model.exchanges import DelayedExchange
+from minibroker.model.queues import QuorumQueue
+from minibroker.model.vhost import VHost
 
 from ..transport.base import (
     MINIBROKER_CAPABILITIES,
@@ -32,49 +34,22 @@ from .model_channel import to_client_error
 from .model_connection import MemoryConnection
 from .shared_brokers import UNREACHABLE_FROM_CHILD, NamedBrokers, Release
 
-MAX_DISCARD_RECORDS = 1000
-_discarded: OrderedDict[tuple[str, str, str], int] = OrderedDict()
-"""The unexplained numbers of discarded messages, by broker name, virtual host and queue."""
+
+def _has_messages(broker: Broker) -> bool:
+    with broker._lock:  # a message may be moving between two queues
+        return any(map(_holds_messages, broker.vhosts.values()))
 
 
-def _record_discards(name: str, broker: Broker) -> None:
-    for host in list(broker.vhosts.values()):
-        for queue in list(host.queues.values()):
-            if queue.enqueued:
-                _discarded.pop((name, host.name, queue.name), None)
-            if queue.message_count:
-                _discarded[name, host.name, queue.name] = queue.message_count
-    while len(_discarded) > MAX_DISCARD_RECORDS:
-        _discarded.popitem(last=False)
+def _holds_messages(host: VHost) -> bool:
+    exchanges, queues = host.exchanges.values(), host.queues.values()
+    return (
+        any(each.message_count or each.held_count for each in queues)
+        or any(isinstance(each, QuorumQueue) and each.delayed for each in queues)
+        or any(isinstance(each, DelayedExchange) and each.held for each in exchanges)
+    )
 
 
-class NamedConnection(MemoryConnection):
-    """A connection to `memory://name`, which can explain why a queue is empty."""
-
-    def __init__(self, inner: LocalConnection, address: Address, release: Release) -> None:
-        super().__init__(inner, address, release)
-        self._name = address.hostname or ""
-        self._discarded: dict[str, int] = {}
-        """The records that this connection has explained, and repeats for a polling program."""
-
-    def explain_discards(self, error: Exception, queue: str | None) -> None:
-        """Add a note if an earlier broker has discarded messages of `queue` or a consumed queue."""
-        host = self.inner.vhost
-        with host.lock:
-            consumers = [each for at in self.inner.channels for each in at.consumers.values()]
-            for name in {each.queue.name for each in consumers} if queue is None else {queue}:
-                if count := _discarded.pop((self._name, host.name, name), 0):
-                    self._discarded[name] = count
-                current = host.queues.get(name)
-                if name in self._discarded and (current is None or not current.enqueued):
-                    error.add_note(
-                        f"memory://{self._name} discarded {self._discarded[name]} message(s) in "
-                        f"queue {name!r} when its last connection closed. Keep one connection "
-                        "open, or use a data directory (file:PATH)"
-                    )
-
-
-brokers: NamedBrokers[Broker] = NamedBrokers(_record_discards)
+brokers: NamedBrokers[Broker] = NamedBrokers(_has_messages)
 """The brokers for `memory://name` URLs, by name."""
 parent_brokers: set[str] = set()
 """In a worker's child process, the name of the worker's broker."""
@@ -112,9 +87,7 @@ class LocalTransport:
 def _wrap(inner: LocalConnection, address: Address, release: Release | None) -> MemoryConnection:
     broker = cast("Broker", inner._broker_ref)  # the application may have passed a wrapper
     if broker.directory is None:
-        if release is None:
-            return MemoryConnection(inner, address, None)
-        return NamedConnection(inner, address, release)
+        return MemoryConnection(inner, address, release)
     if address.options.get("runs_jobs") and not broker._stands_in_for_rabbitmq:
         inner.waives_default_timeout = True
     write_out = broker.write_out
@@ -130,23 +103,6 @@ def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
     if (address.hostname or "") in parent_brokers:
         raise RuntimeError(UNREACHABLE_FROM_CHILD)
     return brokers.acquire(address.hostname or "", partial(new_broker, address))
-
-
-def keep_until_consumed(name: str, vhost: str, queue: str) -> None:
-    """Keep the broker of `memory://name` open while a queue has jobs or results."""
-
-    def has_messages(broker: Broker) -> bool:
-        from minibroker.model.jobs import JobQueue  # noqa: PLC0415 -- only senders of jobs need it
-
-        if (host := broker.vhosts.get(vhost)) is None:
-            return False
-        with host.broker.lock:  # a message may be moving between two queues
-            parts = JobQueue.find(host, queue)
-            queues = filter(None, (parts.work, parts.results))
-            has_jobs = any(each.message_count or each.held_count for each in queues)
-            return has_jobs or parts.counts()["delayed"] > 0
-
-    brokers.keep_while(name, (vhost, queue), has_messages)
 
 
 def new_broker(address: Address) -> Broker:

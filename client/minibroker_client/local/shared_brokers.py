@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
@@ -28,14 +28,17 @@ class Closable(Protocol):
 class _SharedBroker[BrokerT: Closable]:
     broker: BrokerT
     users: int = 0
-    keep_while: dict[object, Callable[[BrokerT], bool]] = field(default_factory=dict)
 
 
 class NamedBrokers[BrokerT: Closable]:
-    """Reference-counted brokers by name. Thread-safe. An instance lives as long as the process."""
+    """Reference-counted brokers by name. Thread-safe. An instance lives as long as the process.
 
-    def __init__(self, before_close: Callable[[str, BrokerT], None] | None = None) -> None:
-        self._before_close = before_close
+    Args:
+        must_stay: Returns whether a broker stays open although its last user has released it.
+    """
+
+    def __init__(self, must_stay: Callable[[BrokerT], bool] = lambda _: False) -> None:
+        self._must_stay = must_stay
         self._lock = threading.RLock()
         """Reentrant: the garbage collector may release a broker while this thread creates one."""
         self._shared: dict[str, _SharedBroker[BrokerT]] = {}
@@ -53,25 +56,22 @@ class NamedBrokers[BrokerT: Closable]:
             shared.users += 1
             return shared.broker, partial(self._release, name, shared)
 
-    def keep_while(self, name: str, key: object, condition: Callable[[BrokerT], bool]) -> None:
-        """Keep a broker open if a condition holds when its last user releases it."""
-        with self._lock:
-            if (shared := self._shared.get(name)) is not None:
-                shared.keep_while[key] = condition
-
     def _release(self, name: str, shared: _SharedBroker[BrokerT]) -> None:
         """Release one reference. The last one closes the broker and frees its name."""
         with self._lock:
             shared.users -= 1
             if shared.users or self._shared.get(name) is not shared:  # in use, or the parent's
                 return
-            if any(condition(shared.broker) for condition in list(shared.keep_while.values())):
-                return
-            del self._shared[name]
-            if self._before_close is not None:
-                self._before_close(name, shared.broker)
-            # Close under the lock: a new broker may need the resources that this one releases.
-            shared.broker.close()
+            if not self._must_stay(shared.broker):
+                del self._shared[name]
+                # Close under the lock: a new broker may need the resources that this one releases.
+                shared.broker.close()
+
+    def close_unused(self) -> None:
+        """Close the brokers that have stayed open without a user."""
+        with self._lock:
+            for name in [name for name, shared in self._shared.items() if not shared.users]:
+                self._shared.pop(name).broker.close()
 
     def names(self) -> list[str]:
         """Return the names in use, in alphabetical order."""

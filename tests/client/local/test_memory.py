@@ -35,12 +35,6 @@ def open_channel(connection: MemoryConnection) -> MemoryChannel:
     return connection.channel(Listener(ignore, ignore))
 
 
-@pytest.fixture(autouse=True)
-def without_other_named_brokers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hide the brokers that the unhandled jobs of earlier tests keep open."""
-    monkeypatch.setattr(brokers, "_shared", {})
-
-
 def test_a_named_broker_is_shared_and_gone_when_its_last_connection_closes() -> None:
     one, two = (transport.connect(Address("memory", hostname="shared")) for _ in range(2))
     other = transport.connect(Address("memory"))
