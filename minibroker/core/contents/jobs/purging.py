@@ -39,7 +39,8 @@ def _mixed_states(parts: JobQueue, states: Collection[JobState]) -> Steps[list[J
     is_indexed = parts.work is not None and parts.work.followed_ids is not None
     if set(states) & set(WAITING):
         runs = yield from find_job(parts, SCHEDULE_ID, WAITING if is_indexed else ["delayed"])
-        mixed += ["delayed", "retrying", "ready"] if runs.messages else []
+        if runs.messages:
+            mixed.extend(("delayed", "retrying", "ready"))
     return [each for each in mixed if each in states]
 
 
