@@ -386,6 +386,8 @@ def test_the_api_reports_errors_and_changes(broker: Broker, api: ApiClient) -> N
         "removed": [],
         "left_out": [],
         "inactive": [],
+        "losses": [],
+        "removes_last_administrator": False,
     }
     assert api("POST", "/definitions-preview", definitions).json == expected
     assert api("POST", "/definitions?changes=true", definitions).json == expected

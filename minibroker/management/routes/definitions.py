@@ -18,8 +18,6 @@ MAX_VALUES = 3_000_000
 """The maximum number of JSON values in an upload. A real 20 MB file has about half as many."""
 MAX_FORM_FIELDS = 100
 """The number of form fields that are searched for the file."""
-WARNING_FIELDS = ("losses", "removes_last_administrator")
-"""The fields that a report has only if they apply."""
 _HEADERS_END = re.compile(rb"\n\r?\n")
 _FILE_FIELD = re.compile(rb'[;\s](?i:name)=(?:"file"|file[;\s])')
 
@@ -56,9 +54,7 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
         user=request.login.name,
         check_hashes=has_report and request.query.get("check_hashes") != "false",
     )
-    if not has_report:
-        return None
-    return {name: it for name, it in asdict(changes).items() if it or name not in WARNING_FIELDS}
+    return asdict(changes) if has_report else None
 
 
 def _file(request: ApiRequest) -> bytes:
