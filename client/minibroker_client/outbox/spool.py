@@ -268,7 +268,8 @@ def _connect(directory: str, fsync: str) -> TransportConnection:
     except OperationalError as error:
         cause = error.__cause__
         if not isinstance(cause, LogLocked) or cause.process is None:
-            raise OperationalError(f"cannot open the outbox {directory}: {error}") from error
+            hint = "; give the buffer a writable directory" if isinstance(cause, OSError) else ""
+            raise OperationalError(f"cannot open the outbox {directory}: {error}{hint}") from error
         raise OperationalError(
             f"the outbox {directory} is open in process {cause.process}: use a separate directory "
             "for each process"

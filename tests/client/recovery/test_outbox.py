@@ -641,6 +641,16 @@ def test_different_paths_to_one_directory_share_an_outbox(
             assert len(third.buffer or ()) == 1
 
 
+def test_an_unusable_directory_is_an_error_that_names_the_fix(proxy: Proxy, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    options = {"buffer": {"directory": tmp_path / "file" / "outbox"}}
+    with (
+        pytest.raises(OperationalError, match="give the buffer a writable directory"),
+        Connection(proxy.url(), transport_options=options) as connection,
+    ):
+        connection.Producer().publish(b"1", routing_key="q")
+
+
 @pytest.mark.integration
 def test_the_next_connection_adopts_an_unclosed_connections_messages(
     device: Device, real_broker: Broker
