@@ -11,7 +11,7 @@ from minibroker.common.interrupts import uninterruptible, uninterruptible_if_emb
 from minibroker.common.publish_roles import hand_out
 
 from ..exceptions import ConsumerCancelled
-from ..lifecycle.consumers import has_delivery_limit
+from ..lifecycle.consumers import describe_cancellation, has_delivery_limit
 from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..lifecycle.pulling import has_limit, is_prefetching_harmless
 from ..transport.base import Arguments, Declared
@@ -347,9 +347,9 @@ class QueueIterator:
 
     def _end(self, _tag: str = "") -> None:
         if self._messages.is_lost and not self._ended:
+            cause = describe_cancellation(self._queue.name)
             self._error = self._error or ConsumerCancelled(
-                f"the broker cancelled the consumer of queue {self._queue.name!r}, which may have "
-                "been deleted. Declare it again, and start a new iterator"
+                f"{cause}. Declare it again, and start a new iterator"
             )
         self._ended = True
         self._wake(len(self._waiters))

@@ -17,7 +17,7 @@ from minibroker.common.signals import reraise_interrupt, suppress_errors
 from ..channel import Channel
 from ..exceptions import ConnectionLost, ConsumerCancelled, InternalError, OperationalError
 from ..lifecycle.connection import ConnectionLifecycle, ConnectionState
-from ..lifecycle.consumers import StartedConsumer
+from ..lifecycle.consumers import StartedConsumer, describe_cancellation
 from ..lifecycle.policy import BLOCKING
 from ..lifecycle.reconnect import (
     MIN_ATTEMPT_TIMEOUT,
@@ -90,11 +90,8 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
                 "Declare the queue and start the consumer again"
             )
         if cancelled := [each.queue for each in lost if not each.rejection]:
-            listed = ", ".join(map(repr, dict.fromkeys(cancelled)))
-            raise ConsumerCancelled(
-                f"the broker cancelled the consumer of queue {listed}, which may have "
-                "been deleted. Declare the queue and start the consumer again"
-            )
+            cause = describe_cancellation(*cancelled)
+            raise ConsumerCancelled(f"{cause}. Declare the queue and start the consumer again")
 
     def on_declarations_rejected(self) -> None:
         """Make the next `drain_events` raise the rejections, unless another call does so first."""
@@ -374,7 +371,7 @@ class Engine:
         """Return whether this thread's current call is retried if it fails."""
         return self.scope.policy is not None
 
-    def raises_losses(self) -> bool:
+    def raises_connection_errors(self) -> bool:
         """Return whether a connection error in this thread's call reaches the application."""
         return not (self.recovers or self.connection.buffer is not None or self.is_retrying())
 
@@ -395,7 +392,7 @@ class Engine:
 
     def on_drain_error(self, lifecycle: Lifecycle) -> None:
         """Start new transactions for the consumers, if the application learns of their loss."""
-        if self.raises_losses():
+        if self.raises_connection_errors():
             lifecycle.discard_transactions()
 
     def prepare_to_drain(

@@ -96,7 +96,7 @@ class Transactions:
         After a loss that no call has raised, the next commit fails instead.
         """
         channel = self._channel
-        if channel._transport.lost and channel._client._engine.raises_losses():
+        if channel._transport.lost and channel._client._engine.raises_connection_errors():
             channel._lifecycle.transaction.discard()
 
     def settle(self, call: Callable[..., None], *args: Any, **named: Any) -> None:

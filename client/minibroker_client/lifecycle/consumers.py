@@ -60,6 +60,12 @@ def needs_lasting_consumer(queue: spec.QueueDeclare | None) -> bool:
     return any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires"))
 
 
+def describe_cancellation(*queues: str) -> str:
+    """Return the text that reports the queues whose consumers the broker has cancelled."""
+    listed = ", ".join(map(repr, dict.fromkeys(queues)))
+    return f"the broker cancelled the consumer of queue {listed}, which may have been deleted"
+
+
 @dataclass(slots=True, eq=False)
 class StartedConsumer:
     """The arguments of a consumer, with which it can be started on any transport channel."""
@@ -253,10 +259,7 @@ class Consumers:
         if callback is not None:
             callback(tag)
         elif consumer is not None:
-            logger.warning(
-                "the broker cancelled the consumer of queue %r, which may have been deleted",
-                consumer.queue,
-            )
+            logger.warning("%s", describe_cancellation(consumer.queue))
 
     def drop(self, tag: str) -> None:
         """Remove a consumer whose queue is gone. `notify_dropped` calls its `on_cancel`."""
