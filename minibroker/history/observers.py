@@ -180,8 +180,10 @@ def _source_of(channel: Channel) -> Source:
         local if served is None else served.protocol,
         channel.number,
     )
-    raises_at_once = channel._on_refused is not None
-    expects_confirm = channel._confirm_mode or raises_at_once or channel._transaction is not None
+    raises_without_confirms = channel._on_refused is not None
+    expects_confirm = (
+        channel._confirm_mode or raises_without_confirms or channel._transaction is not None
+    )
     return Source(channel.vhost.name, publisher, describe_channel(channel), expects_confirm)
 
 

@@ -350,8 +350,8 @@ def ensure_storage_is_chosen(config: ServeConfig) -> None:
         raise OptionError(f"--in-memory cannot be combined with the data directory {config.data}")
 
 
-def unknown_variable_warnings(environment: Mapping[str, str]) -> list[str]:
-    """Return a warning for each `MINIBROKER_*` environment variable that is not an option.
+def check_variable_names(environment: Mapping[str, str]) -> list[str]:
+    """Check the `MINIBROKER_*` environment variables, and return a warning for each unknown one.
 
     Raises:
         OptionError: A variable is a misspelled option, which may be meant to restrict access.

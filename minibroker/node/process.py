@@ -33,7 +33,7 @@ from .config import ServeConfig
 from .listeners import Listeners, addresses_of, ready_lines
 from .memory import MemoryLimit
 from .option_error import OptionError
-from .options import collect, ensure_storage_is_chosen, unknown_variable_warnings
+from .options import check_variable_names, collect, ensure_storage_is_chosen
 from .ports import ports_of
 from .startup import prepare
 from .supervision import Parent, ReadyFile
@@ -98,7 +98,7 @@ def set_up_process(
     except ImportError as error:
         raise OptionError(f"--loop: {error}") from None
     logging_setup.set_up(config.log_level, config.log_format, log)
-    for text in [*unknown_variable_warnings(environment), *config.notes]:
+    for text in [*check_variable_names(environment), *config.notes]:
         logger.warning("%s", text)
     return loop
 

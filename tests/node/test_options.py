@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from minibroker.node.options import OPTIONS, OptionError, collect, unknown_variable_warnings
+from minibroker.node.options import OPTIONS, OptionError, check_variable_names, collect
 
 from ..support.platforms import set_home
 from .configs import collect_settings
@@ -238,7 +238,7 @@ def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
 
 
 def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
-    assert unknown_variable_warnings({
+    assert check_variable_names({
         "MINIBROKER_PORT": "1", "MINIBROKER_CONFIG": "x", "MINIBROKER_PASSWORD": "secret",
         "MINIBROKER_COLOUR": "red", "HOME": "/", "MINIBROKER_SERVICE_HOST": "10.0.0.1",
         "MINIBROKER_PORT_5672_TCP_ADDR": "10.0.0.1", "MINIBROKER_TEST_REDIS_URL": "redis://",
@@ -254,7 +254,7 @@ def test_unknown_variables_get_a_warning_with_a_suggestion() -> None:
 )
 def test_a_misspelled_variable_is_an_error(name: str, meant: str) -> None:
     with pytest.raises(OptionError, match=f"rename it to MINIBROKER_{meant}, or unset it"):
-        unknown_variable_warnings({f"MINIBROKER_{name}": "x"})
+        check_variable_names({f"MINIBROKER_{name}": "x"})
 
 
 def test_a_file_saved_on_windows_is_read(tmp_path: Path) -> None:

@@ -35,12 +35,12 @@ from .model_connection import MemoryConnection
 from .shared_brokers import UNREACHABLE_FROM_CHILD, NamedBrokers, Release
 
 
-def _has_messages(broker: Broker) -> bool:
+def _broker_has_messages(broker: Broker) -> bool:
     with broker._lock:  # a message may be moving between two queues
-        return any(map(_holds_messages, broker.vhosts.values()))
+        return any(map(_vhost_has_messages, broker.vhosts.values()))
 
 
-def _holds_messages(host: VHost) -> bool:
+def _vhost_has_messages(host: VHost) -> bool:
     exchanges, queues = host.exchanges.values(), host.queues.values()
     return (
         any(each.message_count or each.held_count for each in queues)
@@ -49,7 +49,7 @@ def _holds_messages(host: VHost) -> bool:
     )
 
 
-brokers: NamedBrokers[Broker] = NamedBrokers(_has_messages)
+brokers: NamedBrokers[Broker] = NamedBrokers(_broker_has_messages)
 """The brokers for `memory://name` URLs, by name."""
 parent_brokers: set[str] = set()
 """In a worker's child process, the name of the worker's broker."""

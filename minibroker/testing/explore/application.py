@@ -166,7 +166,7 @@ class Application:
             is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
             is_follow_up=ORIGINAL_QUEUE in message.headers or place.startswith(REPLY_QUEUE_PREFIX),
             has_confirms=channel._confirm_mode,
-            raises_at_once=case.raises_at_once,
+            raises_without_confirms=case.raises_without_confirms,
             in_transaction=channel._transaction is not None,
             auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
             can_crash=self.origin_of(case.connection).supervised is not None,

@@ -237,7 +237,7 @@ class Evidence:
     def is_lost_without_confirms(self) -> bool:
         """Whether the fault discarded a publish whose publisher had no way to notice that."""
         event = self.event
-        is_answered = event.has_confirms or event.raises_at_once or event.in_transaction
+        is_answered = event.has_confirms or event.raises_without_confirms or event.in_transaction
         return self.is_unpublished and not (is_answered or self.trial.starts_with_outage)
 
     @property

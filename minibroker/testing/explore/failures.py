@@ -50,7 +50,7 @@ class Event:
     is_follow_up: bool = False
     """Whether this is a retry, dead letter or reply of `Worker`, which takes a nack as final."""
     has_confirms: bool = False
-    raises_at_once: bool = False
+    raises_without_confirms: bool = False
     in_transaction: bool = False
     stays_queued: bool = False
     """Whether a published message enters a queue that the application does not consume."""
@@ -183,7 +183,9 @@ FAILURES = (
         "publish",
         "The broker nacked {message} for {place}.",
         lambda fault, _: fault.nack(),
-        lambda event: (event.has_confirms or event.raises_at_once) and not event.is_follow_up,
+        lambda event: (
+            (event.has_confirms or event.raises_without_confirms) and not event.is_follow_up
+        ),
     ),
     Failure(
         OUTAGE,

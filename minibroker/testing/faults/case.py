@@ -117,7 +117,7 @@ class Case:
         return self.dropped and self.confirm_outcome is ConfirmOutcome.LOST
 
     @property
-    def raises_at_once(self) -> bool:
+    def raises_without_confirms(self) -> bool:
         """Whether this is an in-process publish whose failure raises without confirm mode."""
         return self.channel is not None and self.channel._on_refused is not None
 

@@ -443,7 +443,7 @@ class Fault:
 
         def after_event(case: Case) -> None:
             is_commit = case.channel is not None and case.channel._transaction is not None
-            if is_commit or case.raises_at_once:
+            if is_commit or case.raises_without_confirms:
                 self._drop_connection(case)
                 case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
