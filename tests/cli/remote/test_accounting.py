@@ -129,7 +129,10 @@ def check(cli, connection, seed, capsys):
     ("ends", "seeds"),
     [
         ("http", range(30)),
-        pytest.param("http", range(30, 400), marks=pytest.mark.full),
+        *(
+            pytest.param("http", range(first, first + 37), marks=pytest.mark.full)
+            for first in range(30, 400, 37)
+        ),
         ("directory", range(5)),
         *(
             pytest.param(kind, range(3), marks=pytest.mark.full if kind in SLOW else ())

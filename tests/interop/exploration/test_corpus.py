@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from ...support.hanging import disable_watchdog
 from ...support.installed import require_module
 from ...support.servers.serve import environment
 from ..languages.languages import build_go, install_node_packages
@@ -43,6 +44,7 @@ def explore(tmp_path):
     shutil.copytree(PROGRAMS, tmp_path, dirs_exist_ok=True)
 
     def explore(name, bug, *options):
+        disable_watchdog()  # exploring Celery takes minutes
         modules = [f"on_{name}"] if name in {"celery", "dramatiq"} else []
         if modules:
             require_module(name)
@@ -60,6 +62,7 @@ def explore(tmp_path):
             capture_output=True,
             text=True,
             check=False,
+            timeout=900,
         )
 
     return explore
