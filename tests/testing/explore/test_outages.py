@@ -71,12 +71,17 @@ TEST = """
         it.stop.set()
         it.spool.is_alive() and it.spool.join()
 
-    @pytest.mark.broker_explore(restart_downtime=0.2, exclude_faults=["restart"])
+    @pytest.mark.broker_explore(restart_downtime={downtime}, exclude_faults=["restart"])
     def test_it(broker, {fixture}):
         assert {shop}.{method}()
         broker.assert_queue("orders", ready=1{within})
 """
 BOTH = ["outage", "outage-in-publish"]
+
+
+def downtime_for(method):
+    """Return an outage's length. That of `reports` must cover two attempts on a busy machine."""
+    return 2 if method == "reports" else 0.2
 
 
 @pytest.fixture
@@ -86,7 +91,9 @@ def explore_shop(explore, pytester, monkeypatch):
 
     def run(method, *arguments, in_test=False, within="", **options):
         fixture, shop = ("", "shop.Shop(broker.url)") if in_test else ("created", "created")
-        tests = TEST.format(method=method, fixture=fixture, shop=shop, within=within)
+        tests = TEST.format(
+            method=method, fixture=fixture, shop=shop, within=within, downtime=downtime_for(method)
+        )
         return explore(tests, "-Wignore", *arguments, **options)
 
     return run
@@ -286,6 +293,7 @@ while client := server.accept()[0]:
 )
 def test_process_is_cut_off_once_it_is_ready(explore, explore_shop, pytester, method, faults):
     (port,) = free_ports(1)
+    downtime = downtime_for(method)
     command = [
         sys.executable,
         "-Wignore",
@@ -296,7 +304,7 @@ def test_process_is_cut_off_once_it_is_ready(explore, explore_shop, pytester, me
     tests = f"""
         import socket
 
-        @pytest.mark.broker_explore(restart_downtime=0.2, exclude_faults=["[lnr]*"])
+        @pytest.mark.broker_explore(restart_downtime={downtime}, exclude_faults=["[lnr]*"])
         def test_it(broker, broker_process):
             broker_process({command}, port={port})
             with socket.create_connection(("127.0.0.1", {port})) as client:
