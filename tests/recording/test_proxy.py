@@ -21,6 +21,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.ports import refusing_port
 from ..support.waiting import TIMEOUT
 from .conversation import content, greeting
 
@@ -271,7 +272,6 @@ def test_client_is_disconnected_while_the_broker_is_unreachable(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
-        nobody = closed_port()
         events: list[Event] = []
         async with RecordingProxy(
             f"amqp://u:secret@127.0.0.1:{nobody}", events.append
@@ -286,7 +286,8 @@ def test_client_is_disconnected_while_the_broker_is_unreachable(
         assert message.startswith(f"connection 1: amqp://127.0.0.1:{nobody} cannot be reached: ")
         assert "secret" not in caplog.text
 
-    run(main)
+    with refusing_port() as nobody:
+        run(main)
 
 
 def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -322,13 +323,6 @@ def test_port_in_use_raises_os_error() -> None:
                 await RecordingProxy("amqp://host", print, ProxySettings(port=port)).start()
 
     run(main)
-
-
-def closed_port() -> int:
-    """Return a loopback port without a listener."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port: int = taken.getsockname()[1]
-    return port
 
 
 # -- Broker URLs
