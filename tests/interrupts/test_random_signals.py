@@ -60,5 +60,6 @@ def test_each_job_that_was_sent_runs_once(store, tmp_path, alarm):
         client.send("jobs", -1)
         wait_until(lambda: -1 in handled, timeout=60)
     gc.collect()
+    assert len(sent) > 100
     assert sent <= handled.keys()
     assert set(handled.values()) == {1}
