@@ -16,12 +16,13 @@ from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
 from ..formatting import section
-from ..waiting.activity import Activity, Busy, Scope
+from ..waiting.activity import Activity, Busy, Scope, belongs_to_worker
 from ..waiting.deadline import Deadline
 from ..waiting.threads import (
     IDLE_IS_EXACT,
     StackPosition,
     busy_positions,
+    has_blocked_handler,
     has_no_other_threads,
     has_unstarted_task,
     wait_until_idle,
@@ -194,10 +195,11 @@ class ClockWaits:
         return self._run_drive(deadline) or self._wait_for_scheduling(held)
 
     def _wait_for_scheduling(self, held: dict[Channel, Entry]) -> bool:
-        """Wait briefly for one of the deliveries to be settled, and return whether it was.
+        """Wait for one of the deliveries to be settled, and return whether it was.
 
         Without thread states, a thread that is waiting for a CPU seems idle. A consumer that holds
-        its deliveries on purpose causes this wait only once.
+        its deliveries on purpose causes this wait only once. A `Worker` settles each job unless a
+        handler blocks, so it gets the whole default timeout.
         """
         if IDLE_IS_EXACT or has_no_other_threads():
             return False
@@ -205,9 +207,11 @@ class ClockWaits:
         tags = {channel: entry.tag for channel, entry in held.items()}
         if all(self._holding.get(each) in each._unacked for each in held):
             return False
-        deadline = Deadline(SCHEDULING_TIMEOUT)
+        # An explicit timeout is not extended under a debugger.
+        extra = Deadline(None).seconds if any(map(belongs_to_worker, held)) else 0
+        short, long = Deadline(SCHEDULING_TIMEOUT), Deadline(extra)
         while all(tag in channel._unacked for channel, tag in tags.items()):
-            if not deadline.remaining:
+            if not short.remaining and (not long.remaining or has_blocked_handler()):
                 self._holding = tags
                 return False
             self._settler.wait_for_change()

@@ -107,6 +107,11 @@ class WatchedChannel(Channel):
     """The queue that a `Worker` reads on this channel, even while its consumer is paused."""
 
 
+def belongs_to_worker(channel: Channel) -> bool:
+    """Return whether a `Worker` reads a queue on this channel."""
+    return isinstance(channel, WatchedChannel) and channel.worker_queue is not None
+
+
 def matches_any(queue: str, patterns: Collection[str]) -> bool:
     """Return whether a queue name is among `patterns` or matches one of them as a glob."""
     return queue in patterns or any(fnmatchcase(queue, each) for each in patterns)

@@ -15,14 +15,23 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from itertools import dropwhile, pairwise
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
-from ..libraries import JOB_PAUSES, START_UPS, Role, callers, module_of, role_of, role_of_module
+from ..libraries import (
+    HANDLER_CALLER,
+    JOB_PAUSES,
+    START_UPS,
+    Role,
+    callers,
+    module_of,
+    role_of,
+    role_of_module,
+)
 from ..patches.origins import BROKER_THREADS
 from .greenlets import greenlets
 
@@ -186,6 +195,15 @@ def _user_stacks() -> Iterator[tuple[int, list[FrameType]]]:
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
         yield from (each for each in stacks.items() if _is_in_user_code(each[1]))
+
+
+def has_blocked_handler() -> bool:
+    """Return whether a `Worker` has called a handler that is waiting for another thread or task."""
+    for _, frames in all_stacks():
+        called = dropwhile(lambda it: not module_of(it).startswith(HANDLER_CALLER), frames[::-1])
+        if Role.USER in map(role_of, called) and not _is_in_user_code(frames):
+            return True
+    return False
 
 
 def is_starting_up() -> bool:

@@ -22,7 +22,8 @@ from minibroker.testing.settling import clock_waits
 from minibroker.testing.settling.settler import NotSettled
 from minibroker.testing.waiting import deadline
 from minibroker.testing.waiting.threads import wait_until_idle
-from minibroker_client import Connection, Queue
+from minibroker_client import Connection, JobClient, Queue, Worker
+from minibroker_client.workers.runner import JobRunner
 
 from ...support.counting import calls
 from ...support.platforms import requires
@@ -167,6 +168,51 @@ def test_consumer_is_waited_for_again_after_it_has_settled_a_held_delivery(broke
         attempts = len(tries)
         cpu.release(10)
     assert attempts == 3
+
+
+def test_worker_that_only_seems_idle_is_waited_for_beyond_the_short_wait(broker, monkeypatch):
+    worker, runs, cpu, admit = Worker(broker.url), [], threading.Semaphore(0), JobRunner.admit
+    worker.handler("cleanup", schedule=300)(runs.append)
+
+    def admit_late(runner, job):
+        cpu.acquire(timeout=100)
+        admit(runner, job)
+
+    monkeypatch.setattr(JobRunner, "admit", admit_late)
+    monkeypatch.setattr(clock_waits, "IDLE_IS_EXACT", False)
+    monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 0)
+    monkeypatch.setattr(deadline, "_default_timeout", [100])
+    monkeypatch.setattr(broker.settler, "wait_for_change", cpu.release)
+    with worker:
+        broker.clock.advance("15m")
+        count = len(runs)
+        cpu.release(10)
+    assert count == 3
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_worker_whose_handler_blocks_on_purpose_is_not_waited_for(broker, monkeypatch, is_async):
+    worker, gate, releases, finished = Worker(broker.url), threading.Event(), SimpleQueue(), []
+
+    def block(_):
+        releases.put(gate.set)
+        finished.append(gate.wait(100))
+
+    async def block_async(_):
+        loop, event = asyncio.get_running_loop(), asyncio.Event()
+        releases.put(lambda: loop.call_soon_threadsafe(event.set))
+        finished.append(await asyncio.wait_for(event.wait(), 100))
+
+    worker.handler("mail")(block_async if is_async else block)
+    monkeypatch.setattr(clock_waits, "IDLE_IS_EXACT", False)
+    monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 0)
+    monkeypatch.setattr(deadline, "_default_timeout", [200])
+    with worker, JobClient(broker.url) as client:
+        client.send("mail", 1)
+        release = releases.get(timeout=TIMEOUT)
+        broker.clock.advance("1m")
+        release()
+    assert finished == [True]
 
 
 def auto_ack_with_pika(url, handle):
