@@ -19,6 +19,7 @@ from ...common.real_time import monotonic
 from ...history.records import TaskReport
 from ...management.task_reports import reports_in
 from ...model.connection import Connection
+from ...model.queues import Entry
 from ..faults.case import Case
 from .failures import Failures, retry_key
 
@@ -40,6 +41,8 @@ class Attempt:
     changed: float = field(default_factory=monotonic)
     """The time of the delivery, or of its ack."""
     is_acked: bool = False
+    is_received: bool = False
+    """Whether a worker in this process has read the delivery."""
 
     @property
     def is_unacked(self) -> bool:
@@ -98,9 +101,13 @@ class CeleryTasks:
             self._failures.retrieved.add(retry_key(task_id))
 
     def _on_received(self, sender: Any, request: Any, **_: Any) -> None:
+        if (attempt := self._attempts.get(request.id)) is not None:
+            attempt.is_received = True
+        if type(sender.pool).__module__ == "celery.concurrency.prefork":
+            self._intercept_result(request)
+
+    def _intercept_result(self, request: Any) -> None:
         """Intercept the result from a pool of child processes, whose signals stay in the child."""
-        if type(sender.pool).__module__ != "celery.concurrency.prefork":
-            return
         real = request.on_success
 
         def on_result(result: tuple[bool, Any, float], **options: Any) -> Any:
@@ -192,6 +199,18 @@ class CeleryTasks:
             if monotonic() - each.changed < max_age
             if not (each.delivery.dropped or each.delivery.connection.closed)
             if task_id in reserved or self._is_running_elsewhere(task_id, each)
+        ]
+
+    def unread(self) -> list[Entry]:
+        """Return the deliveries that a worker in this process may be about to read."""
+        if "celery.worker.state" not in sys.modules:
+            return []
+        return [
+            each.delivery.entry
+            for each in list(self._attempts.values())
+            if each.delivery.entry is not None and each.is_unacked
+            if not (each.is_received or each.delivery.dropped)
+            if each.delivery.connection not in self.worker_connections
         ]
 
     def lacks_events(self) -> bool:

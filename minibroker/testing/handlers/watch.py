@@ -88,9 +88,14 @@ class HandlerWatch:
             pass
 
     def _is_busy(self) -> bool:
-        if not self._tasks.running():
+        if not self._has_tasks():
             self._settler.catch_up()  # the test or the last task may have sent another
-        return bool(self._tasks.running())
+        return self._has_tasks()
+
+    def _has_tasks(self) -> bool:
+        # In this order, because a task is unread before it runs.
+        is_unread = not all(map(self._activity.is_parked, self._tasks.unread()))
+        return is_unread or bool(self._tasks.running())
 
     def take(self, expected_by_test: ErrorTypes = ()) -> list[str]:
         """Describe the unexpected failures, and start afresh for the next test."""

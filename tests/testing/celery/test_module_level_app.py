@@ -196,6 +196,30 @@ def test_red_if_only_awaited(): finished(charge.delay(2))
 def test_red_if_another_is_retrieved(): charge.delay(2), raises(charge.delay(2))
 def test_red_if_the_worker_retrieves(): finished(chord([charge.si(2)], charge.si(0))())
 """
+LATE_WORKER = """
+import threading
+from celery.worker import state
+from celery.worker.request import Request
+from minibroker.testing.waiting.deadline import Deadline
+
+def test_it(monkeypatch):
+    cpu, create, pause = threading.Event(), Request.__init__, Deadline.pause
+    def create_late(*arguments, **options):
+        cpu.wait(10)
+        create(*arguments, **options)
+    monkeypatch.setattr(Request, "__init__", create_late)
+    monkeypatch.setattr(Deadline, "pause", lambda self: cpu.set() or pause(self))
+    decline.delay()
+
+@app.task(rate_limit="1/h")
+def limited(): pass
+
+def test_task_that_the_worker_holds_back(broker_server, monkeypatch):
+    limited.delay(), limited.delay(), touch.delay("done")
+    while not os.path.exists("done") or state.reserved_requests:
+        time.sleep(0.01)
+    monkeypatch.delattr(Deadline, "pause")  # a wait would fail
+"""
 WITHOUT_FIXTURE = """
 from minibroker.kombu import use
 from minibroker.testing import TestBroker
@@ -259,6 +283,12 @@ def test_retrieved_exception_is_expected_but_not_one_in_a_hook(run):
     result = run(WORKER.format(start=THREAD) + RESULTS, "-rf")
     result.assert_outcomes(passed=8, failed=7)
     assert all("::test_red_" in each for each in result.outlines if each.startswith("FAILED"))
+
+
+def test_task_that_the_worker_has_not_read_yet_fails_its_own_test(run):
+    result = run(WORKER.format(start=THREAD) + LATE_WORKER, "-ominibroker_timeout=30")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*_ test_it _*", "the task tasks.decline raised*"])
 
 
 def test_broker_without_the_fixture_raises_when_it_closes(run):
