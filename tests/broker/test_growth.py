@@ -126,6 +126,18 @@ def test_call_cost_is_independent_of_the_number_of_other_objects(make_broker, pr
     assert cost(200) < cost(2) + 150  # allows logarithmic growth
 
 
+def test_cost_of_a_fanout_is_linear_in_the_number_of_queues(make_broker):
+    def cost(queues):
+        channel = make_broker().connect().channel()
+        for name in map(str, range(queues)):
+            channel.declare_queue(name)
+            channel.bind_queue(name, "amq.fanout")
+            channel.consume(name)
+        return lines(lambda: channel.publish("amq.fanout", "", b""))
+
+    assert cost(40) < 2.2 * cost(20)
+
+
 def test_dead_letter_routing_keys_are_not_compared_pairwise(channel):
     compared = []
 

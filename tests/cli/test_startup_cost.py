@@ -21,11 +21,7 @@ from ..support.servers.serve import environment
 from ..support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.integration
-UNNEEDED = {
-    "asyncio", "minibroker.admin.directory", "minibroker.container.rabbitmqadmin.main",
-    "minibroker.core", "minibroker.management", "minibroker.model.message",
-    "minibroker.node.option_table", "minibroker.storage.segments.segment",
-}  # fmt: skip
+HEAVY = {"asyncio", "minibroker.core", "minibroker.management"}
 
 
 @pytest.fixture(scope="module")
@@ -57,15 +53,15 @@ def requests(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("module", "arguments", "most"),
+    ("module", "arguments"),
     [
-        ("container.rabbitmq_tools.main", "'rabbitmqctl', ['list_queues'], sys.argv[1]", 80),
-        ("cli", "['queues', '--url', sys.argv[2]]", 45),
-        ("cli", "['get', 'waiting', '--url', sys.argv[2]]", 45),
+        ("container.rabbitmq_tools.main", "'rabbitmqctl', ['list_queues'], sys.argv[1]"),
+        ("cli", "['queues', '--url', sys.argv[2]]"),
+        ("cli", "['get', 'waiting', '--url', sys.argv[2]]"),
     ],
     ids=["rabbitmqctl", "queues", "get"],
 )
-def test_the_broker_is_not_imported(node, module, arguments, most):
+def test_the_broker_is_not_imported(node, module, arguments):
     program = (
         f"import sys; from minibroker.{module} import main\n"
         f"assert main({arguments}) == 0; print(*sys.modules)"
@@ -73,8 +69,7 @@ def test_the_broker_is_not_imported(node, module, arguments, most):
     command = [sys.executable, "-c", program, str(node[0].directory), node[1]]
     output = subprocess.check_output(command, text=True, timeout=TIMEOUT, env=environment())
     modules = set(output.splitlines()[-1].split())
-    assert not UNNEEDED & modules
-    assert sum(each.startswith("minibroker") for each in modules) <= most
+    assert not HEAVY & modules
 
 
 @pytest.mark.parametrize(

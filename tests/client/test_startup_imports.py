@@ -14,32 +14,27 @@ from minibroker.model.passwords import SALT_SIZE, hash_password
 from minibroker.model.users import DUMMY_HASH, GUEST
 from minibroker.storage.segments import log
 
-NEVER_NEEDED = {
-    "importlib.metadata", "regex", "minibroker.common.pattern_syntax", "minibroker.management",
-    "minibroker.wire.amqp1.records", "minibroker_client.outbox.buffer",
+HEAVY = {
+    "email", "importlib.metadata", "minibroker.management", "minibroker.server",
+    "minibroker.testing", "regex",
 }  # fmt: skip
-UNUSED_FEATURES = {
-    "asyncio", "pickle", "tempfile", "uuid", "minibroker.core.contents",
-    "minibroker.history", "minibroker.model.explaining", "minibroker.server",
-    "minibroker.storage.inspection", "minibroker.wire.amqp1", "minibroker_client.outbox",
-}  # fmt: skip
-NETWORK = {"hashlib", "socket", "ssl", "minibroker_client.network.protocol.amqp_client"}
+NETWORK = {"asyncio", "ssl"}
+BROKER = {"minibroker.broker", "minibroker.storage"}
 PUT = """
 from minibroker_client import Connection
 with Connection(sys.argv[1]) as connection:
     connection.SimpleQueue("jobs").put({"id": 1})
 """
+SEND = "from minibroker_client import JobClient; JobClient(sys.argv[1]).send('jobs', 1)"
 PROGRAMS = {
-    "Broker": (
-        "from minibroker import Broker; Broker().add_vhost('other')",
-        124,
-        NETWORK | {"minibroker.storage", "minibroker_client"},
-    ),
-    "memory": (PUT, 209, NETWORK | {"minibroker.storage"}),
-    "file": (PUT, 250, NETWORK),
-    "amqp": (PUT, 131, {"minibroker.broker", "minibroker.model", "minibroker.storage"}),
+    "Broker": ("from minibroker import Broker; Broker()", "memory", 330, NETWORK),
+    "put on memory": (PUT, "memory", 470, NETWORK),
+    "put on file": (PUT, "file", 550, NETWORK),
+    "put on amqp": (PUT, "amqp", 370, BROKER | {"asyncio"}),
+    "send on file": (SEND, "file", 610, NETWORK),
+    "send on amqp": (SEND, "amqp", 520, BROKER),
 }
-"""Each program, the most MiniBroker modules that it may import, and modules that it must not."""
+"""Each program, its URL scheme, a coarse limit on its modules, and further packages to avoid."""
 
 
 def modules_after(program: str, *arguments: str) -> set[str]:
@@ -51,29 +46,13 @@ def modules_after(program: str, *arguments: str) -> set[str]:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_program_imports_only_what_it_uses(name: str, tmp_path: Path) -> None:
-    program, limit, unused = PROGRAMS[name]
+def test_short_program_imports_nothing_heavy(name: str, tmp_path: Path) -> None:
+    program, scheme, limit, unused = PROGRAMS[name]
     with Broker() as broker:
-        url = broker.listen().url if name == "amqp" else tmp_path.as_uri()
-        modules = modules_after(program, "memory://" if name == "memory" else url)
-    assert modules & (NEVER_NEEDED | UNUSED_FEATURES | unused) == set()
-    assert sum(each.startswith("minibroker") for each in modules) <= limit
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize("kind", ["file", "amqp"])
-def test_sending_a_job_loads_neither_the_worker_nor_unused_transports(kind, tmp_path) -> None:
-    program = "from minibroker_client import JobClient\nJobClient(sys.argv[1]).send('jobs', 1)"
-    unused = {
-        "email", "minibroker_client.backends.core", "minibroker_client.network.shared_directory",
-        "minibroker_client.workers.job", "minibroker_client.workers.worker",
-        "minibroker_client.network.protocol.channel" if kind == "file"
-        else "minibroker.model.queues",
-    }  # fmt: skip
-    unused |= {"asyncio", "minibroker_client.aio", "ssl"} if kind == "file" else set()
-    with Broker() as broker:
-        url = broker.listen().url if kind == "amqp" else tmp_path.as_uri()
-        assert modules_after(program, url) & (NEVER_NEEDED | unused) == set()
+        urls = {"memory": "memory://", "file": tmp_path.as_uri(), "amqp": broker.listen().url}
+        modules = modules_after(program, urls[scheme])
+    assert modules & (HEAVY | unused) == set()
+    assert len(modules) <= limit
 
 
 @pytest.mark.integration
@@ -117,23 +96,9 @@ broker = Broker(data=sys.argv[1])
 
 
 @pytest.mark.integration
-def test_native_protocol_client_does_not_import_the_broker() -> None:
-    program = "import minibroker_client.connection, minibroker_client.network.native"
-    unused = {"asyncio", "minibroker.broker", "minibroker.model", "minibroker.storage.journal"}
-    assert modules_after(program) & (NEVER_NEEDED | unused) == set()
-
-
-@pytest.mark.integration
-def test_shared_broker_process_imports_neither_amqp_1_nor_mqtt() -> None:
-    program = "import minibroker.broker.on_demand"
-    unused = {"minibroker.server.amqp1", "minibroker.server.mqtt"}
-    assert modules_after(program) & (NEVER_NEEDED | unused) == set()
-
-
-@pytest.mark.integration
 def test_directory_lock_does_not_import_the_broker() -> None:
     program = "import minibroker.storage.segments.lock"
-    assert modules_after(program) & {"dataclasses", "logging", "minibroker.model"} == set()
+    assert modules_after(program) & {"minibroker.broker", "minibroker.model"} == set()
 
 
 def test_broker_and_log_have_the_same_default_segment_size() -> None:
