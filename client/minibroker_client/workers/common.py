@@ -22,6 +22,8 @@ GRACE = 2.0
 """Seconds for an orderly clean-up, after which a connection or process is ended regardless."""
 RETRY_INTERVAL = 5.0
 """Seconds before an operation that keeps failing is repeated, to avoid a tight loop."""
+current_run: ContextVar[object] = ContextVar("current_run", default=None)
+"""In a job and in the tasks that it has created: the job's `WorkerRun`."""
 stop_parent: ContextVar[Callable[[float | None], None] | None] = ContextVar("stop", default=None)
 """During a job in a child process: the function that asks the worker to stop, with a timeout."""
 

@@ -12,6 +12,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from minibroker.common.signals import raised_by_signal_handler
 
 from ..exceptions import DoNotRetry, SendManyError, SerializationError
+from .models import drop_private_cause
 
 type ErrorClasses = tuple[type[BaseException], ...]
 MAX_TEXT_LENGTH, MAX_TRACE_LENGTH = 1000, 4000
@@ -42,8 +43,7 @@ class ErrorRules:
     def describe(self, error: BaseException) -> Failure:
         """Apply the rules to an exception, and remove the causes that must not be logged."""
         for each in error_chain(error):
-            if vars(each).get("_has_private_cause"):
-                each.__cause__ = each.__context__ = None
+            drop_private_cause(each)
         kind, text = type(error), ""
         with suppress(BaseException):  # the application's `__str__` has a bug
             text = _encodable(str(error)[:MAX_TEXT_LENGTH])
@@ -116,12 +116,6 @@ def ends_the_program(error: BaseException) -> bool:
     if isinstance(error, KeyboardInterrupt):  # Python's own handler leaves no frame
         return threading.current_thread() is threading.main_thread()
     return isinstance(error, SystemExit) and raised_by_signal_handler(error)
-
-
-def with_private_cause[E: BaseException](error: E) -> E:
-    """Mark an error whose cause has a body's values, which logs and dead letters must omit."""
-    vars(error)["_has_private_cause"] = True
-    return error
 
 
 def typical_of_stop[E: BaseException](error: E, lag: float = STOP_LAG) -> E:

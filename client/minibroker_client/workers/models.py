@@ -9,7 +9,6 @@ from ..exceptions import DecodeError, EncodeError
 from ..serialization import plain_format
 from ..serialization.plain_values import Converter, is_plain
 from ..serialization.validators import validator_for
-from .failures import with_private_cause
 
 
 class Model:
@@ -25,11 +24,18 @@ class Model:
             return self._validator(value)
         except ValueError as error:
             name = self.body_type.__name__ if isinstance(self.body_type, type) else self.body_type
-            invalid = with_private_cause(DecodeError(f"the body is not a valid {name}: {error}"))
+            invalid = DecodeError(f"the body is not a valid {name}: {error}")
+            vars(invalid)["_has_private_cause"] = True
             raise invalid from error.__cause__ or error
 
     def __reduce__(self) -> tuple[Any, ...]:
         return model_of, (self.body_type,)
+
+
+def drop_private_cause(error: BaseException) -> None:
+    """Remove a validator's error, which has a body's values that logs and dead letters omit."""
+    if vars(error).get("_has_private_cause"):
+        error.__cause__ = error.__context__ = None
 
 
 def model_of(body_type: Any) -> Model | None:

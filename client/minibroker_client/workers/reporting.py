@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from ..exceptions import JobCancelled
-from .stopping import current_run
+from .common import current_run
 
 MAX_PROGRESS_SIZE = 2000
 NOT_TRACKED = "progress() requires a handler with keep= or schedule=, and without batch="

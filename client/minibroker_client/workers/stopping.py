@@ -6,19 +6,16 @@ import asyncio
 import signal
 import sys
 from contextlib import suppress
-from contextvars import ContextVar
 from math import inf
 from traceback import walk_tb
 
-from .common import POLL_INTERVAL
+from .common import POLL_INTERVAL, current_run
 from .failures import STOP_LAG, Failure
 
 SIGNAL_LAG = 0.1
 """Seconds by which a signal may reach the worker later than a program that its handler runs."""
 SHORTEST_PROGRAM = 0.001
 """A job that fails within this many seconds has not been waiting for another program."""
-current_run: ContextVar[object] = ContextVar("current_run", default=None)
-"""In a job and in the tasks that it has created: the job's `WorkerRun`."""
 
 
 class Stop:

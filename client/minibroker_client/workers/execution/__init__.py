@@ -4,8 +4,3 @@
 `threads`. `processes` implements it with a pool of `child` objects, whose processes run
 `child_main` and exchange `records`.
 """
-
-from .executor import Executor
-from .results import Success
-
-__all__ = ["Executor", "Success"]
