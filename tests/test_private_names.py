@@ -30,7 +30,7 @@ import minibroker_client
 from minibroker.kombu.shared_timeouts import _ENDLESS_RETRY, _PUBLISHES, SIMPLE_GET
 from minibroker.testing import TestBroker, libraries
 from minibroker.testing.plugin import FIXTURE_MARKERS
-from minibroker_client.workers.stop_deadlines import EXIT_WAITS
+from minibroker_client.workers.stopping.deadlines import EXIT_WAITS
 
 from .support.installed import require_module
 from .support.platforms import skip_under_wine

@@ -174,7 +174,7 @@ def test_interrupts_use_up_no_channel(tmp_path, limit):
             run(partial(client.send, "a", "new"))
             return turns.qsize()
 
-        sweep(trial, limit, within="minibroker_client.workers.sending.caller_requests")
+        sweep(trial, limit, within="minibroker_client.workers.client.connections.caller")
 
 
 def test_interrupted_call_runs_at_most_once(kind, tmp_path, limit):

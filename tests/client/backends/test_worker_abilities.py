@@ -12,9 +12,9 @@ from minibroker_client.backends import redis
 from minibroker_client.exceptions import NotSupported, PreconditionFailed
 from minibroker_client.remote import RemoteTransport
 from minibroker_client.remote.driver import BackendFull
-from minibroker_client.workers.channel_pool import ChannelPool
 from minibroker_client.workers.common import NoRoomForQueue
 from minibroker_client.workers.dialects import dialect_for
+from minibroker_client.workers.sessions.pool import ChannelPool
 
 from .fake import FEATURES, FakeBackend, FakeDriver
 

@@ -8,8 +8,8 @@ from uuid import UUID
 import pytest
 
 from minibroker_client.exceptions import DecodeError
-from minibroker_client.workers.failures import Failure, error_chain
-from minibroker_client.workers.models import Model
+from minibroker_client.workers.handlers.failures import Failure, error_chain
+from minibroker_client.workers.messages.models import Model
 
 msgspec = pytest.importorskip("msgspec")
 pydantic = pytest.importorskip("pydantic", exc_type=ImportError)  # Wine 8 cannot load it

@@ -3,7 +3,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker_client.workers import runs
+from minibroker_client.workers.jobs import reports
 
 from .flavours import Flavour, Gate
 
@@ -36,7 +36,7 @@ def gate(flavour):
 
 @pytest.fixture
 def quick_reports(monkeypatch):
-    monkeypatch.setattr(runs, "REPORT_INTERVAL", 0.005)
+    monkeypatch.setattr(reports, "REPORT_INTERVAL", 0.005)
 
 
 @pytest.fixture

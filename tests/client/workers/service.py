@@ -17,8 +17,9 @@ from importlib import import_module
 from pathlib import Path
 
 from minibroker_client import DoNotRetry, JobClient, Worker, aio
-from minibroker_client.workers import running, stop_deadlines
 from minibroker_client.workers.execution import processes
+from minibroker_client.workers.stopping import deadlines
+from minibroker_client.workers.worker import lifecycle
 
 MODE, URL = sys.argv[1:]
 FOREVER = 600
@@ -128,7 +129,7 @@ async def stuck(how):
 
 
 def run_in_process(kind):
-    stop_deadlines.GRACE = stop_deadlines.CLEANUP_GRACE = running.GRACE = 0.1
+    deadlines.GRACE = deadlines.CLEANUP_GRACE = lifecycle.GRACE = 0.1
     background, worker = Worker(URL, stop_timeout=FOREVER), kind(URL, stop_timeout=FOREVER)
     background.handler("hold")(hold)
     background.start()

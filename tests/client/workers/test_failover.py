@@ -8,7 +8,7 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker_client import aio
 from minibroker_client.aio.async_connection import Connection
-from minibroker_client.workers import sessions
+from minibroker_client.workers.sessions import session
 
 from ...support.proxy import Proxy
 from ...support.waiting import TIMEOUT
@@ -47,7 +47,7 @@ def test_all_urls_are_tried_within_the_timeout(monkeypatch, method, delays, chos
 @pytest.mark.integration
 @pytest.mark.sample(1)
 def test_client_leaves_a_connected_server_that_goes_silent(broker, flavour, monkeypatch):
-    monkeypatch.setattr(sessions, "MIN_PROBE_TIMEOUT", 0.01)
+    monkeypatch.setattr(session, "MIN_PROBE_TIMEOUT", 0.01)
     with Broker() as first, Proxy(first.listen(port=0).port) as proxy:
         client = flavour.rpc([proxy.url(), broker.url], heartbeat=0)
         client.send("jobs", 1)
@@ -59,7 +59,7 @@ def test_client_leaves_a_connected_server_that_goes_silent(broker, flavour, monk
 
 
 def test_client_keeps_a_server_that_answers_after_a_timeout(broker, monkeypatch):
-    monkeypatch.setattr(sessions, "MIN_PROBE_TIMEOUT", TIMEOUT)
+    monkeypatch.setattr(session, "MIN_PROBE_TIMEOUT", TIMEOUT)
 
     async def main():
         async with aio.JobClient([broker.url, broker.url]) as client:

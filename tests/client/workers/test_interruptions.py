@@ -11,7 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from minibroker_client import DoNotRetry, JobClient, Queue, RemoteError, Worker, aio
-from minibroker_client.workers import failures, runner, stopping
+from minibroker_client.workers.handlers import failures
+from minibroker_client.workers.stopping import causes
+from minibroker_client.workers.worker import runner
 
 from ...support.platforms import requires
 from ...support.servers.process import ServerProcess
@@ -70,7 +72,7 @@ def test_killed_program_is_a_failure_if_no_stop_follows(broker, serve, monkeypat
     [(-2, True), (130, True), (0xC000013A, True), (-15, False), (255, False), (1, False)],
 )
 def test_only_ctrl_c_waits_for_a_slow_main_loop(monkeypatch, status, is_excused):
-    stop, waited = stopping.Stop(), []
+    stop, waited = causes.Stop(), []
 
     async def sleep(seconds):
         waited.append(seconds)
@@ -81,7 +83,7 @@ def test_only_ctrl_c_waits_for_a_slow_main_loop(monkeypatch, status, is_excused)
         failure = failures.Failure.of(CalledProcessError(status, "convert"))
         return await stop.may_have_caused(failure, started=0)
 
-    monkeypatch.setattr(stopping, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep}))
+    monkeypatch.setattr(causes, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep}))
     assert asyncio.run(judge()) is is_excused
 
 
@@ -125,7 +127,7 @@ def test_interrupted_call_gets_its_error_without_the_long_wait(broker, serve, mo
 
 
 def test_signal_does_not_excuse_a_later_run(broker, channel, monkeypatch, caplog):
-    monkeypatch.setattr(stopping, "STOP_LAG", 0.02)
+    monkeypatch.setattr(causes, "STOP_LAG", 0.02)
     worker, runs = Worker(broker), []
 
     @worker.handler("jobs")

@@ -15,7 +15,7 @@ import pytest
 
 from minibroker_client.exceptions import DecodeError, EncodeError
 from minibroker_client.serialization import dumps, loads, register_type, registry, typed_json
-from minibroker_client.workers.models import Model, to_plain
+from minibroker_client.workers.messages.models import Model, to_plain
 
 msgspec = pytest.importorskip("msgspec")
 pydantic = pytest.importorskip("pydantic", exc_type=ImportError)  # Wine 8 cannot load it
@@ -230,7 +230,7 @@ def test_circular_model_is_an_encode_error():
 def test_libraries_are_not_imported_for_plain_bodies():
     program = """
 import sys
-from minibroker_client.workers.models import to_plain
+from minibroker_client.workers.messages.models import to_plain
 to_plain([object()], None)
 assert not {"msgspec", "pydantic"} & set(sys.modules)
 """

@@ -9,7 +9,7 @@ from minibroker.testing import TestBroker
 from minibroker_client import Exchange, JobClient, Queue, RemoteError, Worker
 from minibroker_client.common import Broadcast
 from minibroker_client.local.memory import brokers
-from minibroker_client.workers import policy
+from minibroker_client.workers.jobs import policy
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import fail, publish, take_all

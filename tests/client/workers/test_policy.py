@@ -2,7 +2,7 @@
 
 import pytest
 
-from minibroker_client.workers.policy import (
+from minibroker_client.workers.jobs.policy import (
     Action,
     Crashed,
     Failed,

@@ -15,7 +15,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, JobClient, Worker
 from minibroker_client.exceptions import ConnectionLost
-from minibroker_client.workers import blocking
+from minibroker_client.workers.worker import blocking
 
 from ...shared.processes import ENVIRONMENT
 from ...support.platforms import requires

@@ -15,7 +15,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, JobCancelled, JobClient, Queue, Worker, progress
 from minibroker_client.exceptions import AccessRefused, NotSupported, PreconditionFailed
-from minibroker_client.workers import runs
+from minibroker_client.workers.jobs import reports
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import fail, listed, publish, state_of
@@ -58,8 +58,8 @@ def test_result_is_kept_and_replaced(url, flavour, caplog):
 @pytest.mark.sample(4)
 @on_listing_urls
 def test_cancelled_run_leaves_no_result_retry_or_dead_letter(url, flavour, gate, monkeypatch):
-    monkeypatch.setattr(runs, "REPORT_INTERVAL", TIMEOUT)  # only the broker knows
-    monkeypatch.setattr(runs, "RECENT", TIMEOUT)
+    monkeypatch.setattr(reports, "REPORT_INTERVAL", TIMEOUT)  # only the broker knows
+    monkeypatch.setattr(reports, "RECENT", TIMEOUT)
     worker, client = flavour.worker(url, concurrency=3), flavour.rpc(url)
     worker.handler("succeeds", keep=60)(gate)
     worker.handler("retries", keep=60, retries=1, backoff=60)(lambda body: fail(gate(body)))
@@ -122,7 +122,7 @@ async def never_report_in_a_coroutine(_):
 def test_cancelled_coroutine_or_child_that_never_reports_is_interrupted(
     broker, flavour, rpc, processes, monkeypatch
 ):
-    monkeypatch.setattr(runs, "CANCEL_GRACE", 0)
+    monkeypatch.setattr(reports, "CANCEL_GRACE", 0)
     worker = flavour.worker(broker.url, processes=processes)
     worker.handler("jobs", keep=60)(never_report if processes else never_report_in_a_coroutine)
     worker.handler("sizes")(len)
@@ -150,7 +150,7 @@ def test_running_job_without_keep_is_not_cancelled(url, flavour, gate):
 @pytest.mark.sample(3)
 @on_listing_urls
 def test_prefetched_job_that_is_cancelled_does_not_start(url, flavour, gate, monkeypatch):
-    monkeypatch.setattr(runs, "RECENT", 0)
+    monkeypatch.setattr(reports, "RECENT", 0)
     worker, client = flavour.worker(url, prefetch=2), flavour.rpc(url)
     worker.handler("jobs", keep=60)(gate)
     worker.start()

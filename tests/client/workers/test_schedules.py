@@ -8,8 +8,8 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker_client import JobClient, Worker
-from minibroker_client.workers import tracking
-from minibroker_client.workers.timetable import Timetable, from_datetime, to_datetime
+from minibroker_client.workers.handlers.timetable import Timetable, from_datetime, to_datetime
+from minibroker_client.workers.jobs import tracking
 
 from ...support.waiting import wait_until
 from .flavours import fail, listed

@@ -7,7 +7,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker_client import Queue, Worker
-from minibroker_client.workers import sources
+from minibroker_client.workers.worker import sources
 
 from ...support.waiting import wait_until
 from .flavours import Gate, publish
@@ -82,7 +82,9 @@ def test_idle_worker_gets_an_overdue_message(
     broker, busy, serve, monkeypatch, max_wait, properties
 ):
     monkeypatch.setattr(sources, "REQUEST_WAIT", SHORT)
-    monkeypatch.setattr("minibroker_client.workers.runner.JobRunner._has_expired", lambda *_: False)
+    monkeypatch.setattr(
+        "minibroker_client.workers.worker.runner.JobRunner._has_expired", lambda *_: False
+    )
     busy(max_wait=max_wait)
     serve((received := []).append, "mail")
     publish(broker, 1, 2, routing_key="mail", **properties)

@@ -21,7 +21,7 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
     SendManyError,
 )
-from minibroker_client.workers.sending import bulk
+from minibroker_client.workers.client.sending import bulk
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import take_all

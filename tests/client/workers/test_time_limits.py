@@ -10,8 +10,8 @@ from contextlib import contextmanager, nullcontext, suppress
 import pytest
 
 from minibroker_client import RemoteError, Worker
-from minibroker_client.workers import stop_deadlines
 from minibroker_client.workers.execution import local
+from minibroker_client.workers.stopping import deadlines
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import publish
@@ -124,8 +124,8 @@ def test_failed_attempt_frees_its_locals_without_the_collector(serve, rpc, timeo
 @pytest.mark.parametrize("flavour", ["blocking"], indirect=True)
 @pytest.mark.parametrize("blocks_loop", [False, True])
 def test_stop_does_not_wait_for_a_stuck_coroutine(broker, serve, gate, blocks_loop, monkeypatch):
-    monkeypatch.setattr(stop_deadlines, "GRACE", 0)
-    monkeypatch.setattr(stop_deadlines, "CLEANUP_GRACE", 0)
+    monkeypatch.setattr(deadlines, "GRACE", 0)
+    monkeypatch.setattr(deadlines, "CLEANUP_GRACE", 0)
 
     async def stuck(body):
         return gate(body) if blocks_loop else await asyncio.to_thread(gate, body)

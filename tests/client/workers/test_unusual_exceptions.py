@@ -10,8 +10,8 @@ import pytest
 from minibroker import Broker
 from minibroker_client import JobClient, Worker, aio, serialization
 from minibroker_client.exceptions import RemoteError
-from minibroker_client.workers import runner
 from minibroker_client.workers.execution.processes import ProcessExecutor
+from minibroker_client.workers.worker import runner
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import publish, take_all

@@ -23,7 +23,7 @@ from minibroker.testing.settling.settler import NotSettled
 from minibroker.testing.waiting import deadline
 from minibroker.testing.waiting.threads import wait_until_idle
 from minibroker_client import Connection, JobClient, Queue, Worker
-from minibroker_client.workers.runner import JobRunner
+from minibroker_client.workers.worker.runner import JobRunner
 
 from ...support.counting import calls
 from ...support.platforms import requires

@@ -3,6 +3,6 @@
 import os
 
 if "MINIBROKER_FROZEN_MAIN" in os.environ:  # other starts must not pay for the import
-    from minibroker_client.workers.execution.frozen_children import intercept_main_script
+    from minibroker_client.workers.execution.frozen import intercept_main_script
 
     intercept_main_script()

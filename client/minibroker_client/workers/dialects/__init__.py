@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from ...settings.parameters import Parameters
 from ...transport.facts import BrokerFacts
-from ..channels import Channels
+from .channels import Channels
 from .data_directory import DirectoryDialect, is_data_directory
 from .rabbitmq import Dialect
 

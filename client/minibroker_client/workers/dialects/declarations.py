@@ -14,7 +14,7 @@ from .reply_texts import current_setting
 if TYPE_CHECKING:
     from ...queue import Queue
     from ...transport.base import Declared
-    from ..channels import Channels
+    from .channels import Channels
 
 QUORUM = {"x-queue-type": "quorum"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}

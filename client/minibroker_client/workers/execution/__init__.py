@@ -2,5 +2,5 @@
 
 `executor` has the interface, which returns one of the `results`. `local` implements it with
 `threads`. `processes` implements it with a pool of `child` objects, whose processes run
-`child_main` and exchange `records`.
+`child_main` and exchange the records of `protocol`.
 """

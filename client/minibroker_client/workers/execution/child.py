@@ -19,9 +19,9 @@ from minibroker.common.green import new_queue
 
 from ...exceptions import WorkerCrashed
 from ..common import CHILD_NAME, GRACE
-from ..signals import STOP_SIGNALS
+from ..stopping.signals import STOP_SIGNALS
 from .child_main import main
-from .frozen_children import name_main_script
+from .frozen import name_main_script
 
 
 class Child:

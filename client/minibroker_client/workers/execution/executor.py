@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any
 
 from ...aio.async_message import IncomingMessage
-from ..bodies import decode
-from ..failures import ends_the_program
-from ..handlers import Handler
+from ..handlers.failures import ends_the_program
+from ..handlers.handler import Handler
+from ..messages.bodies import decode
 from .results import Result
 
 

@@ -10,8 +10,8 @@ from weakref import WeakSet
 from ...aio.async_message import IncomingMessage
 from ...aio.undo import result_of
 from ..common import GRACE, logger
-from ..failures import Failure, ends_the_program
-from ..handlers import Handler
+from ..handlers.failures import Failure, ends_the_program
+from ..handlers.handler import Handler
 from . import django_connections
 from .executor import Executor, argument_for
 from .results import Result, Success, awaited, time_limit_error

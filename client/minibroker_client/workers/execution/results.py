@@ -8,8 +8,8 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from ...exceptions import DoNotRetry, TimeLimitExceeded
-from ..failures import Failure
-from ..handlers import NO_GENERATORS, Handler
+from ..handlers.failures import Failure
+from ..handlers.handler import NO_GENERATORS, Handler
 from .django_connections import after_coroutine, before_coroutine
 
 

@@ -17,7 +17,7 @@ from typing import Any
 from minibroker.common.green import new_queue
 
 from ...aio.async_message import IncomingMessage
-from ..handlers import Handler
+from ..handlers.handler import Handler
 from .django_connections import call_handler, close_all, return_pooled
 from .executor import argument_for
 from .results import Result, Success

@@ -253,7 +253,7 @@ def test_a_failing_job_does_not_stop_a_worker_from_draining_a_full_server(
 ):
     if reason := server.impossible.get("draining"):
         pytest.skip(reason)
-    monkeypatch.setattr("minibroker_client.workers.runner.RETRY_INTERVAL", 0.5)
+    monkeypatch.setattr("minibroker_client.workers.worker.runner.RETRY_INTERVAL", 0.5)
     others, done, is_full = {"4", "5", "6"}, [], True
     worker = Worker(server.url, transport_options=options, concurrency=1)
 

@@ -12,7 +12,6 @@ from minibroker_client import JobClient, Worker
 from minibroker_client.backends.postgresql import job_statements
 from minibroker_client.backends.postgresql import schema as schema_module
 from minibroker_client.exceptions import NotSupported
-from minibroker_client.workers import tasks
 
 from ....support.installed import require_module
 from ....support.waiting import TIMEOUT, wait_until
@@ -41,7 +40,10 @@ def waits(monkeypatch):
         found.put(seconds)
         await asyncio.sleep(0.005)
 
-    monkeypatch.setattr(tasks, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep}))
+    monkeypatch.setattr(
+        "minibroker_client.workers.waits.asyncio",
+        SimpleNamespace(**vars(asyncio) | {"sleep": sleep}),
+    )
     return found
 
 

@@ -9,7 +9,7 @@ import pytest
 from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import PostgresDriver, readiness
 from minibroker_client.backends.postgresql.database import Database
-from minibroker_client.workers.sending import job_control
+from minibroker_client.workers.client.control import aio as job_control
 
 from ....support.servers.postgresql import PostgresServer
 from ....support.waiting import TIMEOUT, wait_until

@@ -6,7 +6,7 @@ from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import job_statements, jobs
 from minibroker_client.exceptions import PreconditionFailed
 from minibroker_client.settings.sqs_arguments import DELAY_HEADER
-from minibroker_client.workers.sending import job_control
+from minibroker_client.workers.client.control import aio as job_control
 
 from ....support.waiting import wait_until
 from .admin import run

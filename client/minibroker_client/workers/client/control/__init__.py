@@ -1,0 +1,1 @@
+"""Listing, counting, cancelling, retrying and deleting a queue's jobs."""

@@ -1,0 +1,1 @@
+"""The encoding, decoding and publishing of the messages that carry jobs and replies."""

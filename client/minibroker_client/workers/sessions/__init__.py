@@ -1,0 +1,1 @@
+"""The asyncio connections and consumers of workers and job clients, and their options."""

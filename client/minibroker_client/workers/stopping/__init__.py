@@ -1,0 +1,1 @@
+"""Stopping a worker: the `signals`, the `deadlines`, and the failures that a stop `causes`."""
