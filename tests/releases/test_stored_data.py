@@ -35,6 +35,11 @@ KOMBU_NAMESPACES = {
 INHERITED_SETTINGS = "PYTEST_", "COMPOSE_", "RABBITMQ_"
 
 
+def is_since(first, release):
+    order = list(RELEASES)
+    return order.index(release) >= order.index(first)
+
+
 def each_release(since, stores=(None,)):
     """Parametrize a test with the releases from `since`, and with stores if it has several."""
     cases, order = [], list(RELEASES)
@@ -73,8 +78,8 @@ def python(installed, tmp_path):
 @pytest.fixture
 def write(python, release):
     """Return a function that calls a function of `writer` on the release's code."""
-    return lambda function, url, options: python(
-        release, writer.__file__, function.__name__, url, json.dumps(options)
+    return lambda function, *arguments: python(
+        release, writer.__file__, function.__name__, json.dumps(arguments)
     )
 
 
@@ -106,8 +111,11 @@ def assert_is_intact(message):
 
 
 @each_release("0.1.0", [*STORES, *(f"{it}+kombu" for it in KOMBU_NAMESPACES if it in STORES)])
-def test_messages_and_topology(store, namespace, write):
-    write(writer.messages, *namespace)
+def test_messages_and_topology(release, store, namespace, write):
+    # These backends dead-letter an expired message only from a queue that has a TTL.
+    requires_ttl = store.startswith(("moto", "azureservicebus")) and is_since("0.7.0", release)
+    queues = writer.QUEUES_WITH_TTL if requires_ttl else writer.QUEUES
+    write(writer.messages, *namespace, queues)
     url, options = namespace
     with Connection(url, transport_options={"confirm_publish": True, **options}) as connection:
         producer = connection.Producer()
@@ -134,7 +142,7 @@ def test_messages_and_topology(store, namespace, write):
             [death] = letter.headers["x-death"]
             assert (death["queue"], death["count"]) == ("orders", 1)
             assert death["reason"] == letter.body.decode()
-        writer.declare(channel)  # the stored declarations are equivalent
+        writer.declare(channel, queues)  # the stored declarations are equivalent
 
 
 @each_release(
@@ -263,7 +271,7 @@ def test_exploration_baseline(release, python, tmp_path):
     python(release, *run_tests, "--minibroker-update-baseline")
     baseline = json.loads((tmp_path / "shop/minibroker-baseline.json").read_bytes())
     assert {each["subject"] for each in baseline["findings"]} == {"orders", "invoices", "mail"}
-    # These releases explored no outages.
+    # Releases before 0.7.0 explored no outages.
     (tmp_path / "shop/test_shop.py").write_text(
         FAULTY_TESTS.replace('"restart"', '"restart", "outage"')
     )

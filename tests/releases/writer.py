@@ -1,4 +1,4 @@
-"""Stores sample data with any release: python writer.py FUNCTION URL OPTIONS_AS_JSON.
+"""Stores sample data with any release: python writer.py FUNCTION ARGUMENTS_AS_JSON.
 
 Each function may use only the API that all releases with that feature have in common.
 """
@@ -41,10 +41,11 @@ QUEUES = {
     "urgent": {"x-max-priority": 3},
     "counted": {"x-queue-type": "quorum"},
 }
+QUEUES_WITH_TTL = QUEUES | {"orders": QUEUES["orders"] | {"x-message-ttl": 2 * HOUR}}
 
 
-def declare(channel):
-    for name, arguments in QUEUES.items():
+def declare(channel, queues):
+    for name, arguments in queues.items():
         Queue(name, queue_arguments=arguments)(channel).declare()
     flags = {"durable": True, "auto_delete": False}
     channel.exchange_declare("events", "topic", **flags)
@@ -56,12 +57,12 @@ def declare(channel):
     channel.exchange_bind("events", "tagged", "", arguments={"region": "eu"})
 
 
-def messages(url, options):
+def messages(url, options, queues):
     """Store a topology, and messages that are ready, requeued, expired, delayed and dead."""
     with Connection(url, transport_options={"confirm_publish": True, **options}) as connection:
         producer = connection.Producer()
         channel = producer.channel
-        declare(channel)
+        declare(channel, queues)
         producer.publish(b"rejected", "orders")
         _get(channel, "orders").reject()
         producer.publish(b"requeued", "counted")
@@ -127,5 +128,5 @@ def _fill_outbox(connection):
 
 
 if __name__ == "__main__":
-    function, url, options = sys.argv[1:]
-    globals()[function](url, json.loads(options))
+    function, arguments = sys.argv[1:]
+    globals()[function](*json.loads(arguments))
