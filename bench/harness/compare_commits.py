@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["COMMIT", "HERE", "RELEASE", "compare", "extract", "search_path"]
 
 HERE = Path(__file__).resolve().parents[2]
-RELEASE, COMMIT = "0.6.0", "416301f6"
+RELEASE, COMMIT = "0.7.0", "fd4aa0e3"
 """The release that benchmarks compare this checkout with, and its commit."""
 CHILD = Path(__file__).with_name("compare_commits_child.py")
 ROUNDS = 9

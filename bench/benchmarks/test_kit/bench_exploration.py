@@ -1,4 +1,4 @@
-"""Compares the time of `pytest --minibroker-explore` on the example projects with release 0.6.0."""
+"""Times `pytest --minibroker-explore` on the example projects, here and in the last release."""
 
 from __future__ import annotations
 
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from pytest_benchmark.fixture import BenchmarkFixture
 
-SAME_FAULTS = "-ominibroker_explore_options=outages=True"
-"""Makes that release explore the outages too."""
 ASYNCIO, DJANGO = ["-ppytest_asyncio.plugin"], ["-ppytest_django.plugin"]
 EXAMPLES = {
     "aio-pika-service": ASYNCIO,
@@ -42,8 +40,8 @@ ROUNDS = {"django-celery": 3}
 class Exploration:
     """Explores a project with the MiniBroker of one source tree."""
 
-    def __init__(self, tree: Path, project: Path, *options: str) -> None:
-        self._tree, self._project, self._options = tree, project, options
+    def __init__(self, tree: Path, project: Path) -> None:
+        self._tree, self._project = tree, project
         self.points: list[int] = []
         self.failed: set[str] = set()
         """The tests that have failed in any round."""
@@ -67,7 +65,7 @@ class Exploration:
 
     def run(self) -> None:
         """Explore all tests, and record the result."""
-        output = self._pytest("--minibroker-explore", *self._options)
+        output = self._pytest("--minibroker-explore")
         found = re.search(r"(\d+) points? explored", output)
         assert found is not None, output
         self.points.append(int(found[1]))
@@ -105,7 +103,7 @@ def bench_exploration(
     project = shutil.copytree(HERE / "examples/projects" / example, tmp_path / example)
     (release := tmp_path / "release").mkdir()
     extract(COMMIT, release)
-    ours, theirs = Exploration(HERE, project), Exploration(release, project, SAME_FAULTS)
+    ours, theirs = Exploration(HERE, project), Exploration(release, project)
     ours.warm_up()
     theirs.warm_up()
     case = f"exploring {example}{', all cores busy' * load}"
