@@ -5,13 +5,12 @@ one that Kombu and py-amqp use, with their argument order (`basic_ack`). Broker 
 one exception class per reply code.
 
 Per-message methods are the transport channel's own bound methods, stored as attributes so that
-calling them adds no overhead. The channel's state is in its `ChannelLifecycle`.
+calling them adds no overhead. The channel's state is in its `BlockingChannelLifecycle`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 from weakref import WeakValueDictionary
@@ -19,7 +18,6 @@ from weakref import WeakValueDictionary
 from minibroker.common.content_types import charset_of
 from minibroker.common.interrupts import (
     hands_over_if_embedded,
-    interruptible,
     uninterruptible_if_embedded,
 )
 from minibroker.common.publish_roles import Handling, hand_out
@@ -27,20 +25,18 @@ from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
+from .blocking.channel_lifecycle import FAILED, BlockingChannelLifecycle
 from .blocking.closing import close_without_masking
 from .blocking.publisher import Publisher
 from .blocking.queue_waiter import QueueWaiter
 from .blocking.transactions import Transactions
-from .exceptions import (
-    MessageReturned,
-    NotImplementedByBroker,
-    RecoverableConnectionError,
-)
-from .lifecycle.channel import ChannelLifecycle, ChannelState
+from .exceptions import NotImplementedByBroker
+from .lifecycle.channel import ChannelState
 from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.unavailable import as_unavailable
-from .message import Message, ReceivedMessage, SettledMessage, returned_error
+from .message import Message, ReceivedMessage, SettledMessage
+from .resource import Resource
 from .settings.queue_arguments import to_rabbitmq_queue_arguments
 from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
 from .transport.base import (
@@ -49,9 +45,7 @@ from .transport.base import (
     Declared,
     Delivery,
     Listener,
-    Returned,
 )
-from .transport.deadlines import ReplyDeadline
 from .transport.property_records import to_field_table
 from .transport.steps import (
     TRANSPORT_ERRORS,
@@ -61,12 +55,9 @@ from .transport.steps import (
 )
 
 if TYPE_CHECKING:
-    from .blocking.connection_pool import ChannelPool
     from .connection import Connection
     from .consumer import Consumer
     from .producer import Producer
-
-_FAILED = ChannelState.FAILED  # a module constant is several times faster than an enum attribute
 
 
 class Channel:
@@ -92,7 +83,6 @@ class Channel:
     __slots__ = (
         "__weakref__",
         "_buffers", "_client",
-        "_connection_lifecycle",
         "_consumers",
         "_directory_id",
         "_in_callback",
@@ -122,7 +112,7 @@ class Channel:
     ) -> None:
         self._client = connection
         """The connection that owns the channel, even while `connection` is falsy."""
-        self._pool: ChannelPool | None = None
+        self._pool: Resource[Channel] | None = None
         """The pool that the channel is released to."""
         self.events: dict[str, set[Callable[..., object]]] = {"basic_return": set()}
         """Event callbacks. Each function in `events["basic_return"]` is called with `(exception,
@@ -132,12 +122,10 @@ class Channel:
         """Whether a consumer's callbacks are processing a message."""
         self._buffers: WeakValueDictionary[int, DeliveryBuffer[Any]] = WeakValueDictionary()
         """The prefetched messages of each `SimpleQueue`, which `recover` makes stale."""
-        self._connection_lifecycle = connection._engine.lifecycle
-        self._lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
-        self._publisher, self._transactions = Publisher(self), Transactions(self)
-        self._queue_waiter = QueueWaiter(
-            connection._engine, self._connection_lifecycle, self._lifecycle
-        )
+        self._lifecycle = BlockingChannelLifecycle(self, connection._engine)
+        self._publisher = Publisher(self._lifecycle, self._publish_record, self._on_state_change)
+        self._transactions = Transactions(self._lifecycle, self._publisher)
+        self._queue_waiter = QueueWaiter(self._lifecycle)
         self._consumers = self._lifecycle.consumers.active
         """The channel's consumers by tag. Read-only."""
         run(self._lifecycle.open(transport))
@@ -152,7 +140,7 @@ class Channel:
         `if message.channel.connection:` guards a late ack. It is still usable, for example to
         reconnect, and is truthy again once the channel has been restored.
         """
-        is_usable = self.is_open and self._connection_lifecycle.connected
+        is_usable = self.is_open and self._lifecycle.session.connected
         return self._client if is_usable else as_unavailable(self._client)
 
     @property
@@ -172,11 +160,6 @@ class Channel:
         return self._client.parameters.is_embedded
 
     @property
-    def _confirming(self) -> bool:
-        """Whether the channel is in confirm mode."""
-        return self._lifecycle.confirming
-
-    @property
     def _transactional(self) -> bool:
         """Whether the channel is in transaction mode."""
         return self._lifecycle.transaction.enabled
@@ -184,9 +167,7 @@ class Channel:
     @property
     def _usable_transport(self) -> ClientChannel:
         """The transport channel, reopened first if an error has closed it."""
-        if self._lifecycle.state is _FAILED:
-            self._reopen()
-        return self._transport
+        return self._lifecycle.usable_transport
 
     # -- `ChannelFacade`
 
@@ -209,23 +190,11 @@ class Channel:
             with suppress_errors(*TRANSPORT_ERRORS):
                 channel.close()
 
-    @uninterruptible_if_embedded
     def _reopen(self) -> None:
-        """Reopen the channel if an error has closed it. Raises that error if no call has yet."""
-        lifecycle = self._lifecycle
-        with self._client._engine.lock:
-            if lifecycle.state is not _FAILED:
-                return
-            with suppress(RecoverableConnectionError):
-                # Any call on a closed channel raises the broker's error once.
-                self._transport.call(spec.BasicRecover(requeue=True))
-            run(lifecycle.reopen(self._connection_lifecycle.open_transport()))
-            with ReplyDeadline(None):
-                lifecycle.consumers.notify_dropped()
+        self._client._engine.reopen(self._lifecycle.session, self._lifecycle)
 
     def _reopen_within(self, timeout: float | None) -> None:
-        with ReplyDeadline(timeout):
-            self._reopen()
+        self._client._engine.reopen_within(self._lifecycle.session, self._lifecycle, timeout)
 
     def _reopen_and_send(
         self, exchange: str, routing_key: str, body: bytes, record: Any, mandatory: bool = False,
@@ -239,12 +208,12 @@ class Channel:
         lifecycle, state = self._lifecycle, None
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
-            raw = self._transport = cast("ClientChannel", lifecycle.transport)
+            raw = self._transport = lifecycle.transport
             self._directory_id = raw.directory_id
             self._publisher.on_state_change()
             self._send = self._choose_send(state)
             to = self._transactions.split_of(raw) or raw
-            if state is _FAILED:
+            if state is FAILED:
                 self.ack = partial(self._reopen_and_call, "ack")
                 self.nack = partial(self._reopen_and_call, "nack")
                 self.reject = partial(self._reopen_and_call, "reject")
@@ -262,8 +231,8 @@ class Channel:
     ) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
         buffer = self._client.buffer
         if buffer is not None and not self._transactional:
-            return partial(buffer.send, self, self._connection_lifecycle)
-        if state is _FAILED:
+            return partial(buffer.send, self._lifecycle, self._lifecycle.session)
+        if state is FAILED:
             return self._reopen_and_send
         return self._transactions.send if self._transactional else self._publisher.choose_send()
 
@@ -487,7 +456,7 @@ class Channel:
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
-        with self._connection_lifecycle.deleting_queue(name):
+        with self._lifecycle.session.deleting_queue(name):
             deleted: spec.QueueDeleteOk = self._call(spec.QueueDelete(name, if_unused, if_empty))
         return deleted.message_count
 
@@ -551,13 +520,13 @@ class Channel:
         confirm_timeout: float | None,
     ) -> None:
         """Make one attempt at `publish`, with a properties record from `_transport.properties`."""
-        if self._lifecycle.state is _FAILED and self._client.buffer is None:
+        if self._lifecycle.state is FAILED and self._client.buffer is None:
             self._reopen_within(timeout)
         message = exchange, routing_key, body, record, mandatory
         if confirm_timeout is None or self._client.buffer is not None or self._transactional:
             self._send(*message, timeout)
         else:
-            self._publisher.send_and_wait(message, timeout, confirm_timeout)
+            self._publisher.send_and_wait(self._send, message, timeout, confirm_timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
         """Block until the broker has confirmed the messages published on this channel.
@@ -575,29 +544,15 @@ class Channel:
         """
         if self._client.buffer is not None:
             flush = partial(self._client.buffer.flush, timeout)
-            self._client._engine.call_in_scope(flush, lifecycle=self._connection_lifecycle)
+            self._client._engine.call_in_scope(flush, lifecycle=self._lifecycle.session)
             return
         self._publisher.wait_for_confirms(outstanding, timeout)
-
-    @property
-    def _has_return_callbacks(self) -> bool:
-        """Whether the application handles returned messages with a callback."""
-        return bool(self.events["basic_return"])
-
-    @interruptible
-    def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
-        """Pass a returned message to the callbacks, or return its error if there are none."""
-        error = returned_error(returned)
-        callbacks = tuple(self.events["basic_return"])
-        for callback in callbacks:
-            callback(error, error.exchange, error.routing_key, error.message)
-        return None if callbacks else error
 
     # -- transactions
 
     def tx_select(self) -> None:
         """Put the channel in transaction mode (`tx.select`)."""
-        self._transactions.select()
+        self._transactions.select(self._call)
 
     @uninterruptible_if_embedded
     def tx_commit(self) -> None:
@@ -720,7 +675,7 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        if self._lifecycle.state is _FAILED:
+        if self._lifecycle.state is FAILED:
             self._reopen()
         try:
             fetched = self._transport.get(queue, no_ack)
@@ -749,7 +704,7 @@ class Channel:
         """Whether the channel is usable. Also true if an error closed it and it will
         be reopened.
         """
-        return self._lifecycle.state is _FAILED or not self._transport.closed
+        return self._lifecycle.state is FAILED or not self._transport.closed
 
     def exchange_declare(  # noqa: PLR0913 -- its fields in AMQP
         self, exchange: str, type: str = "direct", passive: bool = False,  # noqa: A002 -- AMQP's

@@ -14,9 +14,9 @@ from uuid import NAMESPACE_OID, uuid4, uuid5
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 
-from .blocking.declaring import maybe_declare
 from .blocking.pulling import Puller
 from .channel import Channel
+from .declaring import maybe_declare
 from .exchange import Exchange
 from .lifecycle import trace_hooks
 from .lifecycle.prefetching import ack_and_convert

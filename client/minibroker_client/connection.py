@@ -14,20 +14,19 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast, overload
 
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 from minibroker.common.urls import is_url
 
-from .blocking.attributes import Parameter, default_port, default_user
 from .blocking.closing import close_without_masking, log_unreported
-from .blocking.connection_pool import ChannelPool, ConnectionPool
-from .blocking.engine import Engine, is_open
-from .blocking.reconnecting_channel import open_channel
+from .blocking.engine import ChannelHooks, Engine, is_open
+from .blocking.ensuring import call_by_policy, call_with_reconnects
 from .blocking.retry import NO_JITTER, ONE_SECOND, RetryPolicy
 from .channel import Channel, maybe_channel
+from .connection_pool import ChannelPool, ConnectionPool
 from .consumer import Consumer
 from .exceptions import ConnectionLost, InternalError
 from .lifecycle.connection import ConnectionState
@@ -37,6 +36,8 @@ from .lifecycle.reconnect import (
 )
 from .producer import Producer
 from .queue import Queue
+from .reconnecting_channel import ReconnectingChannel
+from .settings.options import TLS_PORTS, family_of
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.records import FOREGROUND, LIMITS, ONE_ROUND, RetrySettings, Unset
 from .settings.resolving import check_url, resolve_options
@@ -70,6 +71,44 @@ meaning for classic queues. Source: its documentation of consumer prefetch."""
 def roundrobin_failover(urls: list[str]) -> Iterator[str]:
     """Yield the URLs in turn, indefinitely. This is the `"round-robin"` failover strategy."""
     return FAILOVER_STRATEGIES["round-robin"](urls)
+
+
+class _Parameter[T]:
+    """A descriptor for one connection parameter. A new value takes effect at the next connect."""
+
+    def __init__(self, default: Callable[[Connection], T] | None = None) -> None:
+        self._default = default
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    @overload
+    def __get__(self, connection: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, connection: Connection, owner: type) -> T: ...
+    def __get__(self, connection: Connection | None, owner: type) -> T | Self:
+        if connection is None:
+            return self
+        value: T = getattr(connection.parameters, self._name)
+        return self._default(connection) if value is None and self._default else value
+
+    def __set__(self, connection: Connection, value: T) -> None:
+        changed: dict[str, Any] = {self._name: value}
+        connection.parameters = replace(connection.parameters, **changed)
+
+
+def _default_port(connection: Connection) -> int | None:
+    """Return the default port of the connection's transport, or `None` for a Unix socket."""
+    parameters = connection.parameters
+    if (parameters.hostname or "").startswith("/"):
+        return None
+    default = connection.get_transport_cls().default_port
+    return TLS_PORTS.get(family_of(parameters.transport), default) if connection.ssl else default
+
+
+def _default_user(connection: Connection) -> str | None:
+    """Return the default user name and password: `guest` for AMQP, otherwise `None`."""
+    return "guest" if connection.get_transport_cls().driver_type == "amqp" else None
 
 
 class Connection:
@@ -145,13 +184,13 @@ class Connection:
     _transport_of: Callable[[str], Transport] = staticmethod(get_transport)
     """The function that returns the transport for a URL scheme."""
 
-    hostname = Parameter["str | None"]()
-    userid = Parameter["str | None"](default_user)
-    password = Parameter[Password](default_user)
-    virtual_host = Parameter[str]()
-    port = Parameter["int | None"](default_port)
-    connect_timeout = Parameter["float | None"]()
-    heartbeat = Parameter["float | None"]()
+    hostname = _Parameter["str | None"]()
+    userid = _Parameter["str | None"](_default_user)
+    password = _Parameter[Password](_default_user)
+    virtual_host = _Parameter[str]()
+    port = _Parameter["int | None"](_default_port)
+    connect_timeout = _Parameter["float | None"]()
+    heartbeat = _Parameter["float | None"]()
 
     @suggest_keywords
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -190,9 +229,11 @@ class Connection:
         places = [self.parameters, *(base.with_url(each) for each in self.alt)]
         self.transport_options: dict[str, Any] = resolve_options(transport_options, places)
         self.failover_strategy = failover_strategy or "round-robin"
-        self._transport: Transport = self._transport_for(self.parameters)
+        first_transport = self._transport_for(self.parameters)
         self.cycle = self._failover_order(places) if self.alt else None
-        self._engine = Engine(self, all(each.is_shared_directory for each in places))
+        hooks = ChannelHooks(self._forget_default_channel, self._channel_for_retry)
+        is_shared = all(each.is_shared_directory for each in places)
+        self._engine = Engine(self, first_transport, hooks, is_shared)
         self.declared_entities: set[int] = set()
         """The hashes of the entities that `maybe_declare` has declared since the last connect."""
         if buffer := self._engine.settings.buffer:
@@ -420,9 +461,18 @@ class Connection:
             confirm = (
                 self.buffer is None and self.capabilities._is_backend and self.capabilities.confirms
             )
-        if self._engine.recovers and self.parameters.is_shared_directory:
-            return open_channel(self, confirm)
-        return Channel(self, self._engine.transport_connection, confirm)
+        engine = self._engine
+        if not (engine.recovers and self.parameters.is_shared_directory):
+            return Channel(self, engine.transport_connection, confirm)
+        return call_with_reconnects(
+            engine,
+            engine.call_lifecycle(),
+            lambda: ReconnectingChannel(self, engine.transport_connection, confirm),
+        )
+
+    def _open_channels(self) -> list[Channel]:
+        """Return the channels that the application has opened and not closed."""
+        return [cast("Channel", each.facade) for each in self._engine.lifecycle.channels()]
 
     @property
     def default_channel(self) -> Channel:
@@ -457,6 +507,20 @@ class Connection:
             self._default_channel = self._new_channel(offline=True)
         return self._default_channel
 
+    def _forget_default_channel(self) -> None:
+        """Forget the default channel, unless the reconnect that is beginning will restore it."""
+        default = self._default_channel
+        if default is not None and not default._lifecycle.needs_reopening():
+            self._default_channel = None
+
+    def _channel_for_retry(self, obj: object) -> Channel:
+        """Return the default channel, or `obj`'s own if that is in confirm or transaction mode."""
+        default = self.default_channel
+        own: Channel | None = getattr(obj, "_channel", None)
+        if own is None or own not in self._open_channels():
+            return default
+        return own if own._lifecycle.confirming or own._transactional else default
+
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Block until the broker has confirmed every message published on this connection.
 
@@ -478,7 +542,7 @@ class Connection:
             self.buffer.flush(timeout)
             return
         end = None if timeout is None else monotonic() + timeout
-        channels = self._engine.open_channels()
+        channels = self._open_channels()
         for channel in [each for each in channels if each._publisher.reports_failures] or channels:
             channel.wait_for_confirms(0, timeout)
             timeout = None if end is None else max(0.0, end - monotonic())
@@ -519,7 +583,7 @@ class Connection:
         if conn_str not in self.alt:
             check_url(self.transport_options, parameters)
         self._engine.drop()
-        self.parameters, self._transport = parameters, transport
+        self.parameters, self._engine.transport = parameters, transport
         self._scheme = _scheme(conn_str) or self._scheme
 
     @property
@@ -666,13 +730,15 @@ class Connection:
     def get_transport_cls(self) -> type[KombuTransport]:
         """Return the class of the `transport` attribute."""
         return transport_class(
-            self.parameters.transport, self._transport.capabilities, self._transport.default_port
+            self.parameters.transport,
+            self._engine.transport.capabilities,
+            self._engine.transport.default_port,
         )
 
     @property
     def capabilities(self) -> Capabilities:
         """The features that the transport supports."""
-        return self._transport.capabilities
+        return self._engine.transport.capabilities
 
     @property
     def _is_embedded(self) -> bool:
@@ -875,7 +941,7 @@ class Connection:
         )  # fmt: skip
 
         def ensured(*args: Any, **kwargs: Any) -> Any:
-            return self._engine.call_by_policy(obj, partial(fun, *args, **kwargs), policy)
+            return call_by_policy(self._engine, obj, partial(fun, *args, **kwargs), policy)
 
         ensured.__name__ = f"{getattr(fun, '__name__', 'call')}(ensured)"
         ensured.__doc__ = fun.__doc__

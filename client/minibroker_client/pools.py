@@ -13,8 +13,8 @@ from typing import Any, TypeVar, cast
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 
-from .blocking.connection_pool import ConnectionPool
 from .connection import Connection
+from .connection_pool import ConnectionPool
 from .producer import Producer
 from .resource import Resource
 

@@ -15,10 +15,11 @@ from minibroker.common.content_types import charset_of
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.signals import reraise_interrupt
 
-from .blocking.declaring import maybe_declare
+from .blocking.ensuring import call_by_policy
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
 from .compression import compress, forwarded_codec
+from .declaring import maybe_declare
 from .exceptions import (
     MiniBrokerClientError,
     NotBoundError,
@@ -456,8 +457,8 @@ class Producer:
             given, last = {"timeout": request.timeout, **retry_policy}, self._policy
             if last is None or last[0] != given:
                 last = self._policy = given, RetryPolicy.of(given)
-            connection._engine.call_by_policy(
-                self, partial(self._declare_and_publish, request), last[1]
+            call_by_policy(
+                connection._engine, self, partial(self._declare_and_publish, request), last[1]
             )
         elif request.timeout is not None and connection is not None:
             connection._engine.call_in_scope(

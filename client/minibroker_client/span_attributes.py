@@ -12,8 +12,7 @@ from minibroker.common.urls import LOCAL_SCHEMES
 from minibroker.jobs.names import REPLY_QUEUE_PREFIX
 from minibroker.wire.properties import PSEUDO_QUEUE
 
-from .blocking.attributes import TLS_PORTS
-from .settings.options import family_of
+from .settings.options import TLS_PORTS, family_of
 from .settings.parameters import Parameters
 from .settings.tls import TLS_SCHEMES
 from .transport import get_transport

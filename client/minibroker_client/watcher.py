@@ -21,6 +21,7 @@ from minibroker.common import forks
 from minibroker.common.real_time import NothingPending, monotonic
 from minibroker.common.signals import reraise_interrupt
 
+from .blocking.engine import WatcherHooks
 from .blocking.event_sources import LocalSource, SocketSource, event_source
 from .blocking.redialling import Redialler
 from .exceptions import ConnectionLost
@@ -67,7 +68,7 @@ class Watcher:
         except BaseException:
             self._wakeup.close()
             raise
-        self._lifecycle.set_watcher(self)
+        self._lifecycle.set_watcher(WatcherHooks(self._wake, self._stop))
         forks.on_fork(self._forked)
         self._wake()  # events may be pending already
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Channel, Connection, Queue, pools
-from minibroker_client.blocking.connection_pool import ConnectionPool
+from minibroker_client.connection_pool import ConnectionPool
 from minibroker_client.exceptions import OperationalError
 
 from ..support.platforms import requires
@@ -50,7 +50,7 @@ class Network:
         own: Any = type(connection)._transport_of
         simulated: Any = partial(_SimulatedTransport, self)
         connection._transport_of = lambda scheme: simulated(own(scheme))
-        connection._transport = connection._transport_of("memory")
+        connection._engine.transport = connection._transport_of("memory")
 
     def time_to_fail(self, call: Callable[[], Any]) -> float:
         """Assert that a call fails to connect, and return its duration in simulated seconds."""

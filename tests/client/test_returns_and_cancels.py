@@ -78,7 +78,7 @@ def test_without_confirms_an_unhandled_return_is_raised_by_drain_events(
 def test_all_channels_of_a_connection_can_be_in_confirm_mode(connection: Connection) -> None:
     connection.transport_options["confirm_publish"] = True
     channel = connection.channel()
-    assert channel._confirming
+    assert channel._lifecycle.confirming
     channel.declare_queue("q", arguments=FULL)
     with pytest.raises(MessageNacked):
         channel.publish("", "q", b"1", confirm_timeout=1)

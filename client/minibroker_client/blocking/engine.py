@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
@@ -13,9 +14,16 @@ from typing import TYPE_CHECKING, Any, cast
 from minibroker.common import forks
 from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.common.signals import reraise_interrupt, suppress_errors
+from minibroker.wire.amqp import spec
 
-from ..channel import Channel
-from ..exceptions import ConnectionLost, ConsumerCancelled, InternalError, OperationalError
+from ..exceptions import (
+    ConnectionLost,
+    ConsumerCancelled,
+    InternalError,
+    OperationalError,
+    RecoverableConnectionError,
+)
+from ..lifecycle.channel import ChannelLifecycle, ChannelState
 from ..lifecycle.connection import ConnectionLifecycle, ConnectionState
 from ..lifecycle.consumers import StartedConsumer, describe_cancellation
 from ..lifecycle.policy import BLOCKING
@@ -27,25 +35,41 @@ from ..lifecycle.reconnect import (
 )
 from ..lifecycle.recovery import ExclusiveQueueLocked
 from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
-from ..transport.base import Address, ClientConnection
+from ..transport.base import Address, ClientConnection, Transport
 from ..transport.deadlines import ReplyDeadline
 from ..transport.steps import run
 from .closing import finish_all
-from .ensuring import call_with_retries
+from .interface import PublicConnection
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
-    from ..connection import Connection
-    from ..watcher import Watcher
     from .unconfirmed import UnconfirmedPublishes
 
 logger = logging.getLogger("minibroker_client.connection")
 
 
+@dataclass(slots=True)
+class WatcherHooks:
+    """The calls from a connection to its `Watcher`, which any thread may make."""
+
+    wake: Callable[[], None]
+    stop: Callable[[], None]
+
+
+@dataclass(slots=True)
+class ChannelHooks:
+    """The calls from the engine to a `Connection` about its public channel objects."""
+
+    before_restoring: Callable[[], None]
+    """Called under the lock, before the channels are restored on a new transport connection."""
+    for_retry: Callable[[object], object]
+    """Return the channel with which an object is revived before a retry."""
+
+
 class Lifecycle(ConnectionLifecycle[ClientConnection]):
     """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
 
-    watcher: Watcher | None = None
+    watcher: WatcherHooks | None = None
     lost_consumers: tuple[StartedConsumer, ...] = ()
     """The consumers that the broker has ended, until `drain_events` has checked them."""
     has_returns = False
@@ -102,14 +126,14 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
         if (error := self.rejections.take_error()) is not None:
             raise error
 
-    def set_watcher(self, watcher: Watcher | None) -> None:
+    def set_watcher(self, watcher: WatcherHooks | None) -> None:
         """Register the connection's watcher, or remove it."""
         self.watcher = watcher
 
     def wake_watcher(self) -> None:
         """Have the watcher, if there is one, check the state in its event loop."""
         if (watcher := self.watcher) is not None:
-            watcher._wake()
+            watcher.wake()
 
     def on_consumers_interrupted(self) -> None:
         """Record that consumers are to be restarted, which the watcher then does."""
@@ -119,7 +143,7 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     def close(self) -> ClientConnection | None:
         """End the lifecycle and its watcher, and return the transport for the caller to close."""
         if (watcher := self.watcher) is not None:
-            watcher._stop()
+            watcher.stop()
         return super().close()
 
 
@@ -135,8 +159,17 @@ class _CallScope(threading.local):
 class Engine:
     """Opens the transport connection of a `Connection`, and replaces it after a loss."""
 
-    def __init__(self, connection: Connection, shared_directory: bool) -> None:
+    def __init__(
+        self,
+        connection: PublicConnection,
+        transport: Transport,
+        channel_hooks: ChannelHooks,
+        shared_directory: bool,
+    ) -> None:
         self.connection = connection
+        self.transport = transport
+        """The transport of the current URL."""
+        self.channel_hooks = channel_hooks
         self._shared_directory = shared_directory
         self._parsed: tuple[dict[str, Any], Settings] | None = None
         self._outage: Outage | None = None
@@ -182,10 +215,6 @@ class Engine:
     def url_count(self) -> int:
         """The number of URLs in one round of failover."""
         return max(1, len(self.connection.alt))
-
-    def open_channels(self) -> list[Channel]:
-        """Return the channels that the application has opened and not closed."""
-        return [cast("Channel", each.facade) for each in self.lifecycle.channels()]
 
     def notice_loss(self) -> None:
         """Check whether the connection was lost, so that the next use reconnects."""
@@ -297,7 +326,7 @@ class Engine:
 
     def dial(self, timeout: float | None = None) -> ClientConnection:
         """Open a transport connection to the current URL. Changes no state, so it needs no lock."""
-        return cast("ClientConnection", self.connection._transport.connect(self._address(timeout)))
+        return cast("ClientConnection", self.transport.connect(self._address(timeout)))
 
     def adopt(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
         """Restore all state on a transport from `dial`, unless another call has reconnected."""
@@ -309,9 +338,7 @@ class Engine:
                 self._establish(lifecycle, transport)
 
     def _establish(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
-        default = self.connection._default_channel
-        if default is not None and not default._lifecycle.needs_reopening():
-            self.connection._default_channel = None
+        self.channel_hooks.before_restoring()
         resume = (
             None
             if self.connection.buffer is None
@@ -333,6 +360,28 @@ class Engine:
         return self.connection.parameters.address(
             options, timeout, bool(self.connection.alt), self._write_errors
         )
+
+    # -- Reopening a channel
+
+    @uninterruptible_if_embedded
+    def reopen(self, lifecycle: Lifecycle, channel: ChannelLifecycle) -> None:
+        """Reopen a channel if an error has closed it. Raises that error if no call has yet."""
+        with self.lock:
+            if channel.state is not ChannelState.FAILED:
+                return
+            with suppress(RecoverableConnectionError):
+                # Any call on a closed channel raises the broker's error once.
+                channel.transport.call(spec.BasicRecover(requeue=True))
+            run(channel.reopen(lifecycle.open_transport()))
+            with ReplyDeadline(None):
+                channel.consumers.notify_dropped()
+
+    def reopen_within(
+        self, lifecycle: Lifecycle, channel: ChannelLifecycle, timeout: float | None
+    ) -> None:
+        """Call `reopen`, and wait at most `timeout` seconds for the broker's replies."""
+        with ReplyDeadline(timeout):
+            self.reopen(lifecycle, channel)
 
     # -- The scope of one call
 
@@ -383,11 +432,6 @@ class Engine:
             else max(0.0, self.scope.end - self.connection.monotonic())
         )
 
-    def call_by_policy(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
-        """Make a call, and retry it according to a policy. See `ensure`."""
-        retried = partial(call_with_retries, self.connection, obj, call, policy)
-        return self.call_in_scope(retried, policy.timeout, policy)
-
     # -- `drain_events`
 
     def on_drain_error(self, lifecycle: Lifecycle) -> None:
@@ -407,7 +451,7 @@ class Engine:
             left = end - self.connection.monotonic() if end < inf else None
             self.call_in_scope(self.connection.connect, left, lifecycle=lifecycle)
         lifecycle.restart_interrupted_consumers(
-            lambda each: cast("Channel", each.facade)._reopen_within(timeout)
+            lambda each: self.reopen_within(lifecycle, each, timeout)
         )
         lifecycle.report_rejections()
         lifecycle.report_lost_consumers()

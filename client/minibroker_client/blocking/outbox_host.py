@@ -12,6 +12,7 @@ from ..outbox.host import ConnectingHost, Publisher, SendingChannel, Session
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener
 from ..transport.steps import ChannelSource
+from .channel_lifecycle import BlockingChannelLifecycle
 from .engine import Engine, Lifecycle
 
 
@@ -31,7 +32,7 @@ class EngineHost(ConnectingHost):
     @property
     def capabilities(self) -> Capabilities:
         """The features of the current URL's transport."""
-        return self._connection._transport.capabilities
+        return self._engine.transport.capabilities
 
     @property
     def is_closed(self) -> bool:
@@ -60,7 +61,7 @@ class EngineHost(ConnectingHost):
 
     def publishers(self) -> Sequence[Publisher]:
         """Return the application's open channels."""
-        return self._engine.open_channels()
+        return cast("list[BlockingChannelLifecycle]", self._engine.lifecycle.channels())
 
     def time_left(self) -> float | None:
         """Return the seconds until the deadline of this thread's current call, if it has one."""

@@ -30,10 +30,10 @@ from ..message import returned_error
 from ..transport.base import PublishedMessage, Returned
 from ..transport.publishes import default_mandatory, nack_error
 from ..transport.steps import run
+from .channel_lifecycle import BlockingChannelLifecycle
 from .closing import finish_all
 
 if TYPE_CHECKING:
-    from ..channel import Channel
     from .unconfirmed import UnconfirmedPublishes
 
 type Content = tuple[str, str, bytes, Any, bool]
@@ -43,10 +43,18 @@ type Attempt = tuple[str, str, bytes, Any, bool, float | None, float | None]
 
 
 class Publisher:
-    """The publishing half of a `Channel`. Thread-safe."""
+    """The publishing half of a `Channel`. Thread-safe.
+
+    Args:
+        channel: The channel's state.
+        attempt: Called with an `Attempt` to publish it once, in the channel's current mode.
+        rebind: Called when `choose_send` has a new result although the channel's state is the same.
+    """
 
     __slots__ = (
+        "_attempt",
         "_channel",
+        "_rebind",
         "default_mandatory",
         "expects_returns",
         "topology",
@@ -54,11 +62,16 @@ class Publisher:
         "window",
     )
 
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
+    def __init__(
+        self,
+        channel: BlockingChannelLifecycle,
+        attempt: Callable[[*Attempt], None],
+        rebind: Callable[[], None],
+    ) -> None:
+        self._channel, self._attempt, self._rebind = channel, attempt, rebind
         self.unconfirmed: UnconfirmedPublishes | None = None
         """The publishes that have returned without their confirm, once there were any."""
-        self.topology = channel._connection_lifecycle.topology
+        self.topology = channel.session.topology
         self.window = 0
         self.default_mandatory = False
         """The default of `mandatory` for a message that is addressed to a named queue."""
@@ -69,30 +82,30 @@ class Publisher:
     def reports_failures(self) -> bool:
         """Whether the application learns of each failed publish, unlike with fire and forget."""
         channel = self._channel
-        return channel._confirming or channel._client._engine.settings.confirm_publish is None
+        return channel.confirming or channel.engine.settings.confirm_publish is None
 
     def on_state_change(self) -> None:
         """Update what depends on the channel's modes and its transport channel."""
-        channel, connection = self._channel, self._channel._client
+        channel, connection = self._channel, self._channel.engine.connection
         has_outbox = connection.buffer is not None
-        self.window = channel._lifecycle.batch_size or connection._engine.settings.confirm_window
+        self.window = channel.batch_size or channel.engine.settings.confirm_window
         self.default_mandatory = self.reports_failures and default_mandatory(
             connection.capabilities
         )
-        if (local := channel._transport.local_channel) is not None:
-            has_other_mode = has_outbox or channel._confirming or channel._transactional
+        if (local := channel.transport.local_channel) is not None:
+            has_other_mode = has_outbox or channel.confirming or channel.transaction.enabled
             local.raise_refusals(
                 self._on_refused if self.reports_failures and not has_other_mode else None
             )
 
     def choose_send(self) -> Callable[..., object]:
         """Return the function that publishes a message in the current mode."""
-        channel, raw = self._channel, self._channel._transport
-        if channel._confirming:
+        channel, raw = self._channel, self._channel.transport
+        if channel.confirming:
             if not self.window:
                 return self._send_confirmed
         elif raw.local_channel is not None or not (
-            self.reports_failures and channel._client.capabilities.confirms
+            self.reports_failures and channel.engine.connection.capabilities.confirms
         ):
             return raw.publish
         elif raw.socket_channel is not None and raw.socket_channel.returns_rejected:
@@ -116,7 +129,7 @@ class Publisher:
             self.expects_returns = True
         attempt = exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         try:
-            self._channel._publish_record(*attempt)
+            self._attempt(*attempt)
         except MiniBrokerClientError as error:
             if not self.handle_failure(error, is_implied, attempt):
                 raise
@@ -129,11 +142,11 @@ class Publisher:
         `is_implied` is whether the application has left `mandatory` at its default.
         """
         is_missing = is_implied and isinstance(error, MessageReturned) and not error.failed_messages
-        if not (is_missing and run(self._channel._lifecycle.declare_again(*attempt[:2]))):
+        if not (is_missing and run(self._channel.declare_again(*attempt[:2]))):
             self._name_messages(error, attempt)
             return False
         try:
-            self._channel._publish_record(*attempt)
+            self._attempt(*attempt)
         except MiniBrokerClientError as again:
             self._name_messages(again, attempt)
             raise
@@ -152,23 +165,28 @@ class Publisher:
 
     @property
     def _has_default_mode(self) -> bool:
-        channel, connection = self._channel, self._channel._client
-        is_default = connection._engine.settings.confirm_publish is None
-        return is_default and (connection.capabilities._is_backend or not channel._confirming)
+        channel, connection = self._channel, self._channel.engine.connection
+        is_default = channel.engine.settings.confirm_publish is None
+        return is_default and (connection.capabilities._is_backend or not channel.confirming)
 
     def send_and_wait(
-        self, message: Content, timeout: float | None, confirm_timeout: float
+        self,
+        send: Callable[..., object],
+        message: Content,
+        timeout: float | None,
+        confirm_timeout: float,
     ) -> None:
-        """Publish a message with a `confirm_timeout`."""
+        """Publish a message with a `confirm_timeout`. `send` is the channel's usual function."""
         channel = self._channel
-        if not channel._confirming:
-            channel._send(*message, timeout)
+        if not channel.confirming:
+            send(*message, timeout)
             if self.reports_failures:
                 self.wait_for_confirms(0, confirm_timeout)
             return
-        if channel._client.capabilities._is_backend:  # it may wait for the confirm in `publish`
+        capabilities = channel.engine.connection.capabilities
+        if capabilities._is_backend:  # it may wait for the confirm in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
-        elif confirm_timeout and (socket := channel._transport.socket_channel) is not None:
+        elif confirm_timeout and (socket := channel.transport.socket_channel) is not None:
             socket.wait_while_blocked(timeout, message[3])  # `confirm_timeout` begins after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self._send_confirmed(*message, timeout, confirm_timeout)
@@ -183,9 +201,9 @@ class Publisher:
                 0, timeout, timeout, (exchange, routing_key, body, record, mandatory, None)
             )
         channel = self._channel
-        raw, publishes = channel._transport, channel._lifecycle.publishes
+        raw, publishes = channel.transport, channel.publishes
         expected = returned = acked = None
-        if mandatory and not channel.events["basic_return"]:
+        if mandatory and not channel.facade.events["basic_return"]:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
             number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
@@ -206,7 +224,7 @@ class Publisher:
         timeout: float | None = None,
     ) -> None:  # fmt: skip
         """Publish to a shared directory, whose broker has answered when `publish` returns."""
-        raw, publishes = self._channel._transport, self._channel._lifecycle.publishes
+        raw, publishes = self._channel.transport, self._channel.publishes
         expected, is_answered = publishes.expect_return(exchange, routing_key, body, record), False
         try:
             raw.publish(exchange, routing_key, body, record, mandatory, timeout)
@@ -220,14 +238,14 @@ class Publisher:
 
     def _send_first_unconfirmed(self, *message: Any) -> None:
         send = self._tracked().send
-        self._channel._on_state_change()  # later publishes call `send` directly
+        self._rebind()  # later publishes call `send` directly
         send(*message)
 
     def _tracked(self) -> UnconfirmedPublishes:
         if self.unconfirmed is None:
             from .unconfirmed import UnconfirmedPublishes  # noqa: PLC0415 -- often not needed
 
-            created = UnconfirmedPublishes(self._channel)
+            created = UnconfirmedPublishes(self._channel, self)
             if self.unconfirmed is None:  # another thread may have been faster
                 self.unconfirmed = created
         return self.unconfirmed
@@ -238,30 +256,30 @@ class Publisher:
         """Make a publish raise what a broker in this process has just decided."""
         if returned is None:
             raise nack_error(message.exchange, message.routing_key, 0)
-        if not self._channel._has_return_callbacks:
+        if not self._channel.has_return_callbacks:
             raise returned_error(returned)
         self._tracked().hold()  # so that closing calls the callbacks, unless `drain_events` has
 
     def on_returned(self, returned: Returned) -> None:
         """Pass a returned message to the callbacks, to its publisher, or to a later call."""
-        channel, publishes = self._channel, self._channel._lifecycle.publishes
+        channel, publishes = self._channel, self._channel.publishes
         if _is_rejection(returned):
             publishes.record_return(returned)
-        elif channel._has_return_callbacks or not self.reports_failures:
-            if (error := channel._dispatch_return(returned)) is not None:
+        elif channel.has_return_callbacks or not self.reports_failures:
+            if (error := channel.dispatch_return(returned)) is not None:
                 raise error
         elif not publishes.record_return(returned) and (
-            self.unconfirmed is not None or channel._transactional
+            self.unconfirmed is not None or channel.transaction.enabled
         ):
             self._tracked().on_returned(returned)
-            if not channel._confirming:
-                channel._connection_lifecycle.on_returned()
+            if not channel.confirming:
+                channel.session.on_returned()
 
     def raise_returns(self) -> None:
         """Raise for the messages that a commit has just returned."""
         channel = self._channel
-        if self.reports_failures and not channel._has_return_callbacks:
-            if (local := channel._transport.local_channel) is not None:
+        if self.reports_failures and not channel.has_return_callbacks:
+            if (local := channel.transport.local_channel) is not None:
                 local.read_confirms()
             if self.unconfirmed:
                 self.unconfirmed.check()
@@ -278,15 +296,15 @@ class Publisher:
         if self.unconfirmed is not None:
             self.unconfirmed.wait(outstanding, timeout, timeout)
             self.unconfirmed.check_other_threads(is_complete=not outstanding)
-        channel, raw = self._channel, self._channel._transport
-        if channel._transactional or (raw.closed and self.unconfirmed is not None):
+        channel, raw = self._channel, self._channel.transport
+        if channel.transaction.enabled or (raw.closed and self.unconfirmed is not None):
             return
-        if channel._confirming:  # a publish whose `confirm_timeout` has expired leaves its confirm
+        if channel.confirming:  # a publish whose `confirm_timeout` has expired leaves its confirm
             is_stored = not raw.wait_for_confirms(outstanding, timeout)
         elif raw.local_channel is not None or (
             raw.socket_channel and raw.socket_channel.returns_rejected
         ):
-            raw = channel._usable_transport
+            raw = channel.usable_transport
             directory = raw.local_channel or raw.socket_channel
             is_stored = directory is None or directory.confirm_earlier(timeout)
         else:
@@ -299,7 +317,7 @@ class Publisher:
 
         Its queues answer a publish asynchronously, so a nack could be lost with the channel.
         """
-        raw = self._channel._transport
+        raw = self._channel.transport
         if self.unconfirmed and (socket := raw.socket_channel) and socket.may_be_clustered():
             raw.wait_for_answers(0)
 

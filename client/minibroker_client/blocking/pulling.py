@@ -206,10 +206,10 @@ class Puller:
 
     def _fetch_until(self, queue: Queue, end: float | None) -> Fetched | None:
         if end is None:
-            return self._channel._usable_transport.get(queue.name, self._auto_ack)
+            return self._channel._lifecycle.usable_transport.get(queue.name, self._auto_ack)
         token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path
         try:
-            return self._channel._usable_transport.get(queue.name, self._auto_ack)
+            return self._channel._lifecycle.usable_transport.get(queue.name, self._auto_ack)
         except ReplyTimeout:
             raise Empty from None
         finally:
@@ -335,7 +335,7 @@ class Puller:
         The channel keeps its own limits.
         """
         channel = self._channel
-        lifecycle, raw = channel._lifecycle, channel._usable_transport
+        lifecycle, raw = channel._lifecycle, channel._lifecycle.usable_transport
         tag = f"{self._consumer.tag_prefix or 'ctag'}{next(self._consumer._tags)}"
         consumer = lifecycle.new_consumer(
             queue.name, partial(callback, queue, tag), self._auto_ack, False,

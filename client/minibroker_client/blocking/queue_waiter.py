@@ -6,11 +6,9 @@ RabbitMQ can take a minute to answer each check, which must not delay the other 
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING
 
 from minibroker.common.real_time import monotonic
 
-from ..lifecycle.channel import ChannelLifecycle
 from ..lifecycle.missing_queues import (
     PROMPT_REPLY,
     await_missing_queues,
@@ -20,16 +18,14 @@ from ..lifecycle.missing_queues import (
 from ..lifecycle.reconnect import Backoff
 from ..transport.deadlines import ReplyDeadline
 from ..transport.steps import run
-
-if TYPE_CHECKING:
-    from .engine import Engine, Lifecycle
+from .channel_lifecycle import BlockingChannelLifecycle
 
 
 class QueueWaiter:
     """Restarts the missing consumers of one channel. Their callbacks run in `drain_events`."""
 
-    def __init__(self, engine: Engine, connection: Lifecycle, channel: ChannelLifecycle) -> None:
-        self._engine, self._connection, self._channel = engine, connection, channel
+    def __init__(self, channel: BlockingChannelLifecycle) -> None:
+        self._engine, self._connection, self._channel = channel.engine, channel.session, channel
         self._running = threading.Lock()
 
     def on_cancelled(self, tag: str) -> None:

@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING
 
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
@@ -20,9 +19,7 @@ from minibroker.common.signals import reraise_interrupt
 from ..exceptions import OperationalError
 from ..transport.base import ClientConnection
 from ..transport.steps import TRANSPORT_ERRORS
-
-if TYPE_CHECKING:
-    from .engine import Engine, Lifecycle
+from .engine import Engine, Lifecycle
 
 
 class Redialler:

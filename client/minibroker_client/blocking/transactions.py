@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
@@ -17,41 +17,40 @@ from minibroker.wire.amqp import spec
 from ..exceptions import AMQPError, PreconditionFailed
 from ..transport.base import ClientChannel, Listener
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, run
-
-if TYPE_CHECKING:
-    from ..channel import Channel
+from .channel_lifecycle import BlockingChannelLifecycle
+from .publisher import Publisher
 
 
 class Transactions:
     """The transaction methods of a `Channel`."""
 
-    __slots__ = ("_channel", "_split")
+    __slots__ = ("_channel", "_publisher", "_split")
 
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
+    def __init__(self, channel: BlockingChannelLifecycle, publisher: Publisher) -> None:
+        self._channel, self._publisher = channel, publisher
         self._split: SplitTransaction | None = None
 
-    def select(self) -> None:
-        """Put the channel in transaction mode."""
-        channel, publisher = self._channel, self._channel._publisher
+    def select(self, call: Callable[[spec.MethodRecord], object]) -> None:
+        """Put the channel in transaction mode. `call` executes a method and records its effect."""
+        channel, publisher = self._channel, self._publisher
         publisher.expects_returns = True
         unconfirmed = publisher.unconfirmed
-        if not (channel._transactional or channel._confirming or unconfirmed is None):
+        if not (channel.transaction.enabled or channel.confirming or unconfirmed is None):
             publisher.wait_for_confirms()
-            raw = channel._usable_transport
+            raw = channel.usable_transport
             if unconfirmed.has_selected_confirms(raw):
-                if raw.highest_tag or channel._consumers:
+                if raw.highest_tag or channel.consumers.active:
                     self._begin_split(raw)
                     return
-                with channel._client._engine.lock:
+                with channel.engine.lock:
                     raw.close()
-                    run(channel._lifecycle.reopen(channel._connection_lifecycle.open_transport()))
+                    run(channel.reopen(channel.session.open_transport()))
         if self._split is not None:
             return
         try:
-            channel._call(spec.TxSelect())
+            call(spec.TxSelect())
         except PreconditionFailed as error:
-            if channel._confirming:
+            if channel.confirming:
                 error.add_note(
                     "Use transactions without confirm_select(), confirm_publish and confirm_window."
                 )
@@ -62,12 +61,12 @@ class Transactions:
 
         def on_error() -> None:
             raw.close()
-            channel._lifecycle.fail(cast("ChannelIO", raw))
+            channel.fail(raw)
 
-        listener = Listener(channel._publisher.on_returned)
-        second = channel._connection_lifecycle.open_transport().channel(listener)
+        listener = Listener(self._publisher.on_returned)
+        second = channel.session.open_transport().channel(listener)
         self._split = SplitTransaction(raw, second, on_error)
-        channel._lifecycle.record(spec.TxSelect())
+        channel.record(spec.TxSelect())
 
     def split_of(self, raw: ClientChannel) -> SplitTransaction | None:
         """Return the split transaction of the current transport channel, and end an earlier one."""
@@ -76,16 +75,16 @@ class Transactions:
         return self._split
 
     def _target(self) -> ChannelIO:
-        raw = self._channel._usable_transport
+        raw = self._channel.usable_transport
         return cast("ChannelIO", self._split or raw)
 
     def send(self, *message: Any) -> None:
         """Publish a message within the transaction."""
-        target, transaction = self._target(), self._channel._lifecycle.transaction
+        target, transaction = self._target(), self._channel.transaction
         try:
             target.publish(*message)
         except BaseException:
-            if target.lost and not self._channel._client._engine.is_retrying():
+            if target.lost and not self._channel.engine.is_retrying():
                 transaction.discard()
             raise
         transaction.record_publish(target)
@@ -96,8 +95,8 @@ class Transactions:
         After a loss that no call has raised, the next commit fails instead.
         """
         channel = self._channel
-        if channel._transport.lost and channel._client._engine.raises_connection_errors():
-            channel._lifecycle.transaction.discard()
+        if channel.transport.lost and channel.engine.raises_connection_errors():
+            channel.transaction.discard()
 
     def settle(self, call: Callable[..., None], *args: Any, **named: Any) -> None:
         """Call `ack`, `nack` or `reject` within the transaction."""
@@ -109,8 +108,8 @@ class Transactions:
 
     def end(self, commit: bool) -> None:
         """Commit or roll back."""
-        run(self._channel._lifecycle.transaction.end(lambda call: call(self._target()), commit))
-        self._channel._publisher.raise_returns()
+        run(self._channel.transaction.end(lambda call: call(self._target()), commit))
+        self._publisher.raise_returns()
 
     def close(self) -> None:
         """Close the second channel, if there is one."""

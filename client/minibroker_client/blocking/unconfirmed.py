@@ -38,11 +38,13 @@ from ..transport.method_fields import body_bytes
 from ..transport.publishes import NACK_HINT, with_reason
 from ..transport.steps import run
 from . import closing
+from .channel_lifecycle import BlockingChannelLifecycle
 from .closing import log_unreported
+from .ensuring import call_by_policy
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
-    from ..channel import Channel
+    from .publisher import Publisher
 
 type Sent = tuple[str, str, bytes, Any, bool, RetryPolicy | None]
 """A message's exchange, routing key, body, properties, `mandatory` flag and retry policy."""
@@ -72,10 +74,10 @@ class UnconfirmedPublishes:
     _is_constructed = False
     """Stays false for `__del__` if a signal handler raises in the constructor."""
 
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
-        self._engine = channel._client._engine
-        self._current: tuple[ClientChannel, dict[int, Sent]] = channel._transport, {}
+    def __init__(self, channel: BlockingChannelLifecycle, publisher: Publisher) -> None:
+        self._channel, self._publisher = channel, publisher
+        self._engine = channel.engine
+        self._current: tuple[ClientChannel, dict[int, Sent]] = channel.transport, {}
         """A transport channel, and its unconfirmed messages by sequence number."""
         self._prepared: ClientChannel | None = None
         self._size = 0
@@ -108,7 +110,7 @@ class UnconfirmedPublishes:
         """Publish a message, and wait for half of the confirms if the window is full."""
         if body.__class__ is not bytes:
             body = body_bytes(body)
-        channel, (raw, sent) = self._channel, self._current
+        raw, sent = self._current
         message = exchange, routing_key, body, record, mandatory, self._engine.scope.policy
         if monotonic() >= self._next_read or raw.closed or raw.publish_tracker.nacked:
             self._before_send(message, timeout)
@@ -119,7 +121,7 @@ class UnconfirmedPublishes:
         self._size += len(body)
         if not self.is_held:
             self.hold()
-        window = channel._publisher.window or DEFAULT_WINDOW
+        window = self._publisher.window or DEFAULT_WINDOW
         if len(sent) >= window or self._size >= MAX_BYTES:
             self._make_room(window, timeout)
         if raw.closed:  # another thread may have collected its messages already
@@ -127,10 +129,10 @@ class UnconfirmedPublishes:
 
     def _before_send(self, message: Sent, timeout: float | None) -> None:
         """Raise the failures of earlier messages, or send them again."""
-        gate, raw = self._channel._connection_lifecycle.closing, self._current[0]
+        gate, raw = self._channel.session.closing, self._current[0]
         if gate.acquire(timeout=closing.CONFIRM_TIMEOUT):
             gate.release()
-        if not self._channel._confirming:  # with a window, only a wait reports nacks and returns
+        if not self._channel.confirming:  # with a window, only a wait reports nacks and returns
             self._read()
             if raw.closed or raw.publish_tracker.nacked or self._returns or self._failures:
                 self.check(message, timeout)
@@ -156,7 +158,7 @@ class UnconfirmedPublishes:
 
     def resend(self, timeout: float | None) -> None:
         """Move to the channel's current transport channel, and send the backlog on it."""
-        raw = self._channel._usable_transport
+        raw = self._channel.usable_transport
         if raw is not self._prepared:
             self._prepare(raw)
         with self._lock:
@@ -180,14 +182,14 @@ class UnconfirmedPublishes:
         """Send the messages with `retry=True` again after a reconnect, unless that has to wait."""
         self._read()
         self._collect(*self._current)
-        if self._backlog and not self._channel._transactional:
+        if self._backlog and not self._channel.transaction.enabled:
             with suppress_errors(PublisherBlocked):
                 self.resend(0)
 
     def _prepare(self, raw: ClientChannel) -> None:
         raw.publish_tracker.expect_unawaited_return()
         socket = raw.socket_channel
-        if not self._channel._confirming:
+        if not self._channel.confirming:
             if socket is None:
                 raw.call(spec.ConfirmSelect())
             else:
@@ -205,18 +207,18 @@ class UnconfirmedPublishes:
     def hold(self) -> None:
         """Make closing and the exit check these publishes, even if the channel is unreferenced."""
         self.is_held = True
-        self._channel._connection_lifecycle.unconfirmed.add(self)
+        self._channel.session.unconfirmed.add(self)
         if self._current[0].socket_channel is not None:
             _awaiting_confirms.add(self)
 
     def stop_other_threads(self) -> None:
         """Make other threads' publishes wait from now on, so that the exit's wait can end."""
-        self._channel._connection_lifecycle.closing.acquire(blocking=False)
+        self._channel.session.closing.acquire(blocking=False)
 
     def _release(self) -> None:
         self.is_held = False
         _awaiting_confirms.discard(self)
-        self._channel._connection_lifecycle.unconfirmed.discard(self)
+        self._channel.session.unconfirmed.discard(self)
         if self:  # another thread has just published
             self.hold()
 
@@ -261,13 +263,13 @@ class UnconfirmedPublishes:
         """Send the returned messages again whose queues the program has described."""
         channel, raw = self._channel, self._current[0]
         destinations = {(each.message.exchange, each.message.routing_key) for each in self._returns}
-        if channel._publisher.expects_returns or not any(
-            channel._lifecycle.can_declare_again(*at) for at in destinations
+        if self._publisher.expects_returns or not any(
+            channel.can_declare_again(*at) for at in destinations
         ):
             return
         self._wait_for_returns(raw, timeout)  # so that no later message overtakes them
         destinations = {(each.message.exchange, each.message.routing_key) for each in self._returns}
-        declared = {at for at in destinations if run(channel._lifecycle.declare_again(*at))}
+        declared = {at for at in destinations if run(channel.declare_again(*at))}
         with self._lock:
             for _ in range(len(self._returns)):
                 message = (returned := self._returns.popleft()).message
@@ -375,11 +377,11 @@ class UnconfirmedPublishes:
             attempt()
         except RecoverableConnectionError:
             policy = self._backlog[0][5] if self._backlog else None
-            if policy is None or resend_timeout == 0 or self._channel._lifecycle.closed:
+            if policy is None or resend_timeout == 0 or self._channel.closed:
                 raise
             limits = [each for each in (policy.timeout, resend_timeout) if each is not None]
             policy = replace(policy, timeout=min(limits, default=None))
-            self._engine.call_by_policy(_NOTHING_TO_REVIVE, attempt, policy)
+            call_by_policy(self._engine, _NOTHING_TO_REVIVE, attempt, policy)
         self.check(unsent, timeout)
 
     def _wait_once(self, outstanding: int, timeout: float | None) -> None:

@@ -27,11 +27,11 @@ class Publisher(Protocol):
         ...
 
     @property
-    def _has_return_callbacks(self) -> bool:
+    def has_return_callbacks(self) -> bool:
         """Whether the application handles returned messages with a callback."""
         ...
 
-    def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
+    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Pass a returned message to the callbacks, or return its error if there are none."""
         ...
 

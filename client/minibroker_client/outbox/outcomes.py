@@ -152,7 +152,7 @@ class Outcomes:
         if is_awaited and self._pass_to_waiter(key, returned_error(returned)):
             return
         channel = self._channel_to_notify(key) if message.mandatory else None
-        is_handled = channel is not None and channel._has_return_callbacks
+        is_handled = channel is not None and channel.has_return_callbacks
         if channel is not None and (is_handled or self._should_report(key)):
             self._returns.append((key, channel, returned, message))
         if self._store.is_durable:
@@ -193,7 +193,7 @@ class Outcomes:
         """Return a message's publisher or, for an adopted one, a channel that handles returns."""
         if key in self._publishers:
             return self._publishers[key]
-        handlers = [each for each in self._host.publishers() if each._has_return_callbacks]
+        handlers = [each for each in self._host.publishers() if each.has_return_callbacks]
         return max(handlers, key=attrgetter("channel_id"), default=None)
 
     def report(self, waited: bool) -> None:
@@ -221,7 +221,7 @@ class Outcomes:
                 key, channel, returned, message = self._returns.popleft()
             except IndexError:  # another thread took the last one
                 break
-            error = channel._dispatch_return(returned)
+            error = channel.dispatch_return(returned)
             with self._host.lock:
                 if error is None:
                     self.remove(key)

@@ -300,7 +300,7 @@ class ClientMachine(Harness):
 
         async def work():
             real = await resolve(self.connection.channel())
-            if not real._confirming:
+            if not real._lifecycle.confirming:
                 real.confirm_select()
             channels.append(ChannelModel(real))
 

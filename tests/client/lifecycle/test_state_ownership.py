@@ -10,7 +10,7 @@ import pytest
 import minibroker_client
 
 PACKAGE = Path(minibroker_client.__file__).parent
-OWNERS = {"lifecycle", "_lifecycle", "_connection_lifecycle", "call_lifecycle", "publish_tracker"}
+OWNERS = {"lifecycle", "_lifecycle", "call_lifecycle", "publish_tracker"}
 """The names through which client code reaches a lifecycle object."""
 INLINED = ("confirms.last", "confirms.outstanding[number]")
 """`OutputBuffer` inlines `PublishTracker.published`, as a call would let a signal handler in."""

@@ -199,7 +199,7 @@ def test_an_unreferenced_connection_lives_until_its_messages_are_confirmed(
     wait_until(lambda: publishes().poll(float("inf")) or not publishes().is_held)
     assert stored(real_broker) == [1]
     assert publishes() not in unconfirmed._awaiting_confirms
-    publishes()._channel._client.close()
+    publishes()._engine.connection.close()
 
 
 @pytest.mark.parametrize("limit", ["DEFAULT_WINDOW", "MAX_BYTES"])

@@ -35,8 +35,8 @@ class Unreachable:
 
 def unreachable(connection: Connection, failures: int) -> Unreachable:
     """Make a connection's first `failures` attempts fail, and disable its retry delays."""
-    transport = Unreachable(connection._transport, failures)
-    connection._transport = transport
+    transport = Unreachable(connection._engine.transport, failures)
+    connection._engine.transport = transport
     connection.sleep = lambda _: None
     return transport
 
@@ -143,7 +143,7 @@ def test_alternates_are_tried_in_order_with_delays_between_rounds() -> None:
 
         def switch(url: str) -> None:
             switched(url)
-            connection._transport = transport
+            connection._engine.transport = transport
 
         connection.switch = switch  # keeps the failing transport
         waits: list[float] = []

@@ -79,7 +79,7 @@ def test_a_draining_thread_may_republish_another_threads_return(
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
-    was_returned, confirmed = threading.Event(), channel._transport.confirmed
+    was_returned, confirmed = threading.Event(), channel._lifecycle.transport.confirmed
 
     def publish_again(*_: object) -> None:
         was_returned.set()
@@ -90,7 +90,9 @@ def test_a_draining_thread_may_republish_another_threads_return(
         return confirmed(number, timeout)
 
     channel.events["basic_return"].add(publish_again)
-    channel._transport = PatchedChannel(channel._transport, confirmed=after_the_return)
+    channel._lifecycle.transport = PatchedChannel(
+        channel._lifecycle.transport, confirmed=after_the_return
+    )
     first = partial(channel.publish, "", "nowhere", b"first", mandatory=True)
     threads = [
         threading.Thread(target=function, daemon=True)
@@ -110,7 +112,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
 ) -> None:
     channel = connection.default_channel
     channel.confirm_select()
-    raw, stolen, recorded = channel._transport, [], []
+    raw, stolen, recorded = channel._lifecycle.transport, [], []
     record_return = PublishTracker.record_return
 
     def record(*arguments: Any) -> bool:
@@ -133,7 +135,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
         return number
 
     reader = threading.Thread(target=read)
-    channel._transport = PatchedChannel(raw, publish=publish)
+    channel._lifecycle.transport = PatchedChannel(raw, publish=publish)
     with pytest.raises(MessageReturned):
         channel.publish("", "nowhere", b"", mandatory=True)
     reader.join(TIMEOUT)
@@ -146,16 +148,16 @@ def test_a_failed_publishs_return_is_not_raised_by_the_next(
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
-    raw = channel._transport
+    raw = channel._lifecycle.transport
 
     def fails_when_it_is_sent(*arguments: Any) -> int:
         raw.confirmed(raw.publish(*arguments), TIMEOUT)
         raise ConnectionResetError
 
-    channel._transport = PatchedChannel(raw, publish=fails_when_it_is_sent)
+    channel._lifecycle.transport = PatchedChannel(raw, publish=fails_when_it_is_sent)
     with pytest.raises(ConnectionResetError):
         channel.publish("", "nowhere", b"", mandatory=True)
-    channel._transport = raw
+    channel._lifecycle.transport = raw
     channel.publish("", "q", b"", mandatory=True)
 
 

@@ -35,11 +35,11 @@ class LoopPublisher(Publisher):
         return self.channel._transport.channel_id
 
     @property
-    def _has_return_callbacks(self) -> bool:
+    def has_return_callbacks(self) -> bool:
         """Whether the channel has an `on_return` callback."""
         return self.channel.on_return is not None
 
-    def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
+    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Call `notify`, and return the error if no callback has received it."""
         error = returned_error(returned)
         return None if self.notify(error) else error

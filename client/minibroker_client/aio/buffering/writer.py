@@ -47,7 +47,7 @@ class Publish(Waiter):
 
     def claim(self, error: Exception) -> bool:
         """Return whether the call will raise an error, or pass it to `on_return`."""
-        is_handled = isinstance(error, MessageReturned) and self.publisher._has_return_callbacks
+        is_handled = isinstance(error, MessageReturned) and self.publisher.has_return_callbacks
         needs_confirms = isinstance(error, MessageNacked | MessageReturned) and not is_handled
         is_reported = self.publisher.channel._confirming or not needs_confirms
         return is_reported and not self.outcome.done()

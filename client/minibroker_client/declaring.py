@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ..channel import Channel
-from ..exchange import Exchange
-from ..queue import Queue
-from .retry import RetryPolicy
+from .blocking.ensuring import call_by_policy
+from .blocking.retry import RetryPolicy
+from .channel import Channel
+from .exchange import Exchange
+from .queue import Queue
 
 if TYPE_CHECKING:
-    from ..connection import Connection
+    from .connection import Connection
 
 
 def maybe_declare(
@@ -43,7 +44,7 @@ def maybe_declare(
     bound = entity.bind(entity.channel if channel is None else channel)
     if retry:
         engine, policy = bound.channel._client._engine, RetryPolicy.of(retry_policy)
-        declared: bool = engine.call_by_policy(bound, partial(_declare_once, bound), policy)
+        declared: bool = call_by_policy(engine, bound, partial(_declare_once, bound), policy)
     else:
         declared = _declare_once(bound)
     entity.name = bound.name

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from ..channel import Channel
-from ..exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
-from ..resource import Resource
+from .channel import Channel
+from .exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
+from .resource import Resource
 
 if TYPE_CHECKING:
-    from ..connection import Connection
+    from .connection import Connection
 
 
 class ConnectionPool(Resource["Connection"]):
@@ -47,8 +47,7 @@ class ConnectionPool(Resource["Connection"]):
 
     def release(self, resource: Connection) -> None:
         """Wait for the connection's confirms, cancel its consumers and return it to the pool."""
-        engine = resource._engine
-        _end_use(self, resource, engine.finish_publishes, engine.open_channels())
+        _end_use(self, resource, resource._engine.finish_publishes, resource._open_channels())
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:

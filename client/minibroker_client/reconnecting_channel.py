@@ -8,62 +8,20 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.common.signals import reraise_interrupt
 from minibroker.wire.amqp import spec
 
-from ..channel import Channel
-from ..exceptions import LeaseLost
-from ..lifecycle.channel import ChannelState
-from ..lifecycle.deliveries import DeliveryBuffer
-from ..lifecycle.failures import reports_earlier
-from ..message import Message
-from ..transport.base import Delivery
-from ..transport.deadlines import current_deadline, time_until
+from .blocking.ensuring import call_with_reconnects
+from .channel import Channel
+from .exceptions import LeaseLost
+from .lifecycle.channel import ChannelState
+from .lifecycle.deliveries import DeliveryBuffer
+from .message import Message
+from .transport.base import Delivery
 
-if TYPE_CHECKING:
-    from ..connection import Connection
-    from .engine import Lifecycle
-
-MAX_RECONNECTS = 10
-"""The number of times that one call reconnects. The call itself may be what ends the broker."""
 logger = logging.getLogger(__name__)
-
-
-def open_channel(connection: Connection, confirm: bool) -> Channel:
-    """Open a `ReconnectingChannel`."""
-    return _with_reconnects(
-        connection,
-        connection._engine.call_lifecycle(),
-        lambda: ReconnectingChannel(connection, connection._engine.transport_connection, confirm),
-    )
-
-
-def _with_reconnects[T](
-    connection: Connection,
-    lifecycle: Lifecycle,
-    call: Callable[[], T],
-    on: Channel | None = None,
-    timeout: float | None = None,
-) -> T:
-    """Repeat a call on a new transport connection for as long as it fails by losing the old one."""
-    for _ in range(MAX_RECONNECTS):
-        transport, raw = lifecycle.transport, None if on is None else on._transport
-        try:
-            return call()
-        except connection.recoverable_connection_errors as error:
-            reraise_interrupt()
-            # The channel is checked too, because another thread may be restoring it.
-            is_lost = transport is None or transport.closed or (raw is not None and raw.lost)
-            if lifecycle.closed or not is_lost or reports_earlier(error):
-                raise
-            logger.info("the connection was lost, reconnecting: %s", error)
-        limit = time_until(current_deadline.get()) if timeout is None else timeout
-        if limit is not None:  # even a short timeout must allow a new broker process to start
-            limit = max(limit, connection.parameters.connect_timeout or 0)
-        connection._engine.reconnect(lifecycle, limit)
-    return call()
 
 
 class ReconnectingChannel(Channel):
@@ -79,7 +37,8 @@ class ReconnectingChannel(Channel):
     def _repeating[T](self, call: Callable[[], T], timeout: float | None = None) -> T:
         if self._lifecycle.closed:
             return call()
-        return _with_reconnects(self._client, self._connection_lifecycle, call, self, timeout)
+        channel = self._lifecycle
+        return call_with_reconnects(channel.engine, channel.session, call, channel, timeout)
 
     def _choose_send(self, state: ChannelState) -> Callable[..., object]:
         self._send_once = super()._choose_send(state)
@@ -90,7 +49,7 @@ class ReconnectingChannel(Channel):
             return self._repeating(lambda: self._send_once(*message), *message[5:])
         if self._transport.lost and not self._lifecycle.closed:
             # An earlier call has raised the loss.
-            self._client._engine.reconnect(self._connection_lifecycle)
+            self._lifecycle.engine.reconnect(self._lifecycle.session)
         return self._send_once(*message)
 
     def _publish_record(self, *message: Any, **options: Any) -> None:
@@ -134,7 +93,7 @@ class ReconnectingChannel(Channel):
 
     def _unless_lost(self, end: Callable[[], None]) -> None:
         """Call a function whose effect the loss of the connection also has."""
-        transport = self._connection_lifecycle.transport
+        transport = self._lifecycle.session.transport
         try:
             end()
         except self._client.recoverable_connection_errors:
