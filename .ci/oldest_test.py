@@ -23,9 +23,8 @@ TESTS = [
     *(f"tests/client/backends/{backend}" for backend in BACKENDS),
     "tests/client/serialization",
     "tests/management",
-    "tests/server/native",
+    "tests/server/amqp/test_job_replies.py",
     "tests/storage/journal",
-    "tests/wire/native",
     "--ignore=tests/management/web_ui",
     "--ignore-glob=*kombu*",  # Kombu requires newer versions
     # Resources that an old library leaks are reported without failing an unrelated test.

@@ -320,7 +320,7 @@ OPTIONS = (
     Option("anonymous-password", parse_password, "PASSWORD", "allow anonymous logins only while "
            "their user has this password; by default, only guest's is checked", secret=True),
     Option("auth-mechanisms", _some_of(*MECHANISMS), "NAMES", "comma-separated SASL mechanisms "
-           "for AMQP and the native protocol", MECHANISMS),
+           "for AMQP", MECHANISMS),
     Option("cert-login-from", parse_name_source, "PART", "part of a client certificate that is the "
            "user name: common_name, distinguished_name, or a subject alternative name of the type "
            "dns, email or uri (dns:1 is the second)", _DEFAULTS.cert_login_from),

@@ -1,6 +1,6 @@
 """The network server: exposes a broker over TCP or a Unix socket.
 
-The packages `amqp`, `amqp1`, `mqtt`, `stomp` and `native` implement the protocols without I/O.
+The packages `amqp`, `amqp1`, `mqtt` and `stomp` implement the protocols without I/O.
 `protocols` lists the kinds of port, and `listener` connects them to asyncio sockets. `hosting` runs
 the server in a dedicated thread or in an application's event loop, `login` authenticates clients,
 `tls` builds SSL contexts, and `settings` defines the options.

@@ -53,8 +53,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
 
     Args:
         directory: The data directory, which is created if it is missing.
-        service: "broker" for AMQP or the native protocol, or "http" for the HTTP API. Neither
-            checks passwords.
+        service: "broker" for AMQP, or "http" for the HTTP API. Neither checks passwords.
         fsync: The weakest acceptable fsync policy. `None` accepts a running broker's policy, and
             starts a new broker with "always".
         compress: "lz4" to enable compression. `None` accepts a running broker's setting.

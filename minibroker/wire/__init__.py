@@ -1,1 +1,1 @@
-"""Wire formats: codecs for AMQP 0-9-1, AMQP 1.0, MQTT, STOMP and the native protocol."""
+"""Wire formats: codecs for AMQP 0-9-1, AMQP 1.0, MQTT and STOMP."""

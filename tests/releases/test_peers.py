@@ -16,25 +16,26 @@ from ..support.waiting import TIMEOUT
 pytestmark = pytest.mark.integration
 
 WORKS = None
+OLD_BROKER, OLD_CLIENT = "the broker runs an older release", "this client runs an older release"
 JOBS = "import minibroker_client as m\nwith m.JobClient('{%s}') as client: client.%s"
 KOMBU = "import kombu, minibroker.kombu; kombu.Connection('minibroker+{data}').connect()"
 CASES = [
     # the client, then its outcome with the released broker, and the released client's outcome
     (JOBS % ("native", "send('jobs', 1, delay=60)"), WORKS, WORKS),
     (JOBS % ("amqp", "send('jobs', 1)"), WORKS, WORKS),
-    (JOBS % ("amqp", "job_counts('jobs')"), WORKS, WORKS),
-    (JOBS % ("native", "jobs('jobs').__next__()"), WORKS, WORKS),
-    (JOBS % ("native", "delayed_jobs('jobs').__next__()"), WORKS, WORKS),
-    (JOBS % ("amqp", "cancel('jobs', 'id')"), WORKS, WORKS),
-    (JOBS.replace("{%s}", "{data}?shared=true") % "send('jobs', 1)", WORKS, WORKS),
-    (KOMBU, WORKS, WORKS),
+    (JOBS % ("amqp", "job_counts('jobs')"), OLD_BROKER, WORKS),
+    (JOBS % ("native", "jobs('jobs').__next__()"), OLD_BROKER, WORKS),
+    (JOBS % ("native", "delayed_jobs('jobs').__next__()"), OLD_BROKER, OLD_CLIENT),
+    (JOBS % ("amqp", "cancel('jobs', 'id')"), OLD_BROKER, OLD_CLIENT),
+    (JOBS.replace("{%s}", "{data}?shared=true") % "send('jobs', 1)", OLD_BROKER, OLD_CLIENT),
+    (KOMBU, OLD_BROKER, OLD_CLIENT),
     ("minibroker status --url {http}", WORKS, WORKS),
     ("minibroker publish jobs 1 --url {http}", WORKS, WORKS),
-    ("minibroker tail --url {http} --json --no-follow", WORKS, WORKS),
-    ("minibroker peek jobs --query 1 --url {http}", WORKS, WORKS),
-    ("minibroker jobs jobs --url {http}", WORKS, WORKS),
-    ("minibroker queues --url {data}", WORKS, WORKS),
-    ("minibroker queues", WORKS, WORKS),
+    ("minibroker tail --url {http} --json --no-follow", OLD_BROKER, WORKS),
+    ("minibroker peek jobs --query 1 --url {http}", OLD_BROKER, WORKS),
+    ("minibroker jobs jobs --url {http}", OLD_BROKER, WORKS),
+    ("minibroker queues --url {data}", OLD_BROKER, OLD_CLIENT),
+    ("minibroker queues", OLD_BROKER, OLD_CLIENT),
     ("minibroker backup {data} copy", WORKS, WORKS),
 ]
 
@@ -97,5 +98,6 @@ def test_released_clients_with_a_current_broker(shells):
 def test_the_advised_restart_upgrades_a_released_broker(shells):
     old, new = shells
     with project_broker(start=old, stop=new):
+        assert "To upgrade it, run `minibroker restart`" in new("minibroker up -d")[1]
         for program in "minibroker restart", "minibroker queues":
             check(new, {}, program, WORKS)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from minibroker.common.lazy_imports import LazyModule
-from minibroker.jobs.features import FEATURES
+from minibroker.jobs.features import FEATURES, with_job_qos
 
 from ..transport.facts import BrokerFacts
 
@@ -48,7 +48,7 @@ class LocalFacts(BrokerFacts):
     def server_properties(self) -> Mapping[str, Any]:
         """The RabbitMQ version that the broker imitates, and the broker's job features."""
         vhost = self._inner.inner.vhost
-        features = model_jobs.native_job_features(vhost.broker)
+        features = with_job_qos(model_jobs.job_features(vhost.broker))
         return {"version": vhost.profile.version, FEATURES: features}
 
     @property

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from ..transport.base import RABBITMQ_CAPABILITIES, Address, Capabilities
-from .protocol.amqp_client import AMQPConnection
 from .protocol.connection import ProtocolConnection
 from .socket_connection import SocketConnection
 
@@ -33,7 +32,7 @@ class SocketTransport:
         """Open a `SocketConnection` to the address.
 
         The transport options `login_method` (PLAIN, AMQPLAIN or EXTERNAL), `connection_name` and
-        `client_properties` are sent to the broker. In the native protocol, `credit` is the number
+        `client_properties` are sent to the broker. On `minibroker://`, `credit` is the number
         of bytes of deliveries that the broker may send ahead of the application.
         """
         return SocketConnection(address, self._protocol, *self._port_and_tls(address))
@@ -54,4 +53,4 @@ class SocketTransport:
         return (TLS_PORT if tls or address.ssl else PORT), tls
 
 
-transport = SocketTransport(AMQPConnection, "amqps", RABBITMQ_CAPABILITIES)
+transport = SocketTransport(ProtocolConnection, "amqps", RABBITMQ_CAPABILITIES)

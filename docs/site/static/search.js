@@ -8,7 +8,7 @@ const EXCERPT_WORDS = 36;
 const PAGE_WEIGHTS = [
   [/^docs\/(testing\/test-kit|embedding\/broker|server\/running)$/, 1.2],
   [/^docs\/(index|changelog|upgrading|benchmarks)/, 0.5],
-  [/^docs\/(maintainers|design\/|development|style|reference\/(log-format|trace-format|native-protocol))/, 0.5],
+  [/^docs\/(maintainers|design\/|development|style|reference\/(log-format|trace-format|amqp-extensions))/, 0.5],
   [/^docs\/reference\/(api\/|kombu-names|.*-coverage)/, 0.5],
   [/^(examples\/|docs\/reference\/)/, 0.8],
 ];

@@ -15,18 +15,19 @@ from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.frames import Piece
-from ...wire.amqp.reading import LATER, STOP, FrameReader, describe_frame
+from ...wire.amqp.reading import DIRECT_READ_SIZE, LATER, STOP, FrameReader, describe_frame
 from ...wire.amqp.spec import BasicAck, MethodRecord
-from ..channels import MethodConnection, PropertiesCache
+from ...wire.large_bodies import LargeBody
 from ..protocol import CLOSED, CLOSING, GREETING, OPEN, PROTOCOL_HEADER_SIZE
 from .deliveries import DeliveryEncoder
 from .handshake import STEPS, handle_protocol_header
+from .methods import MethodConnection
 from .publishing import (
     HEADER_SIZE,
     PUBLISH,
     FramedChannel,
+    PropertiesCache,
     PublishReader,
-    decode_header_properties,
     role_of,
 )
 
@@ -43,14 +44,13 @@ class AMQPConnection(MethodConnection):
     """The server side of an AMQP 0-9-1 connection. Guarded by the broker's lock."""
 
     heartbeat_frame = HEARTBEAT_FRAME
-    deliveries: DeliveryEncoder
 
     def begin(self) -> None:
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
         frame_min = self.broker.profile.frame_min
-        self.deliveries = DeliveryEncoder(frame_min, self.shorten_headers)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
-        self.properties = PropertiesCache(decode_header_properties)
+        self.deliveries = DeliveryEncoder(frame_min, self.shorten_headers)
+        self.properties = PropertiesCache()
         self.publisher = PublishReader(self.properties)
         self.reader = FrameReader(
             self._handle_frame, self._fast_path, frame_min, self._handle_frame
@@ -78,6 +78,24 @@ class AMQPConnection(MethodConnection):
         if rest and self.state is not CLOSED:
             self.hold(rest, self._blocked)
 
+    def direct_buffer(self) -> memoryview | None:
+        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
+        if self.reader.missing <= DIRECT_READ_SIZE:
+            return None
+        with self.lock:
+            return self.reader.direct_buffer(self._body_of)
+
+    def _body_of(self, number: int) -> LargeBody | None:
+        channel: FramedChannel | None = self.channels.get(number)
+        return None if channel is None or self.held is not None else channel.incomplete_body()
+
+    def direct_buffer_updated(self, size: int) -> None:
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
+        self.heartbeats.received = True
+        with self.lock:
+            self.reader.direct_buffer_updated(size)
+            self.limit_queued_events(size)
+
     def missing_frame_bytes(self) -> int:
         """Return how many bytes the buffered frame lacks."""
         return self.reader.missing
@@ -104,6 +122,8 @@ class AMQPConnection(MethodConnection):
         if code == PUBLISH:
             try:
                 after = self.publisher.run(channel, data, at, self.deliveries.max_body_per_frame)
+                if self.extensions and not channel.model._confirm_mode:
+                    self.publishes += self.publisher.count
             except AMQPError as error:
                 self.handle_error(channel, error, 60, 40)
                 after = self.publisher.at

@@ -27,7 +27,7 @@ REASONS = {
     "broker.journey": "messages cannot be traced inside a real broker",
     "broker.kill": "a test cannot kill a real broker",
     "broker.lint": TOPOLOGY_REASON,
-    "broker.native_url": "a real broker does not support the native protocol",
+    "broker.native_url": "a real broker does not accept minibroker:// URLs",
     "broker.reset": "a real broker is cleaned up after each test, not during one",
     "broker.restart": "a test cannot restart a real broker",
     "broker.restore": STATE_REASON,

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from ...errors import FrameInvalid, UnexpectedFrame
+from ..large_bodies import DiscardedBody, LargeBody
 from ..properties import Properties
 from .constants import BODY, FRAME_END, FRAME_OVERHEAD, HEADER, HEARTBEAT, METHOD
 from .frames import Piece
@@ -26,9 +27,12 @@ CONTENT_METHODS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
 """The methods that are followed by content."""
 HEADER_SIZE = 14
 """Minimum size of a content header, in bytes."""
+DIRECT_READ_SIZE = 128 << 10
+"""Up to this many missing bytes of a frame, a copy costs less than a separate read."""
 MAX_SHOWN_OCTETS = 16
 """Maximum number of frame octets quoted in an error."""
 _read_frame = struct.Struct(">BHI").unpack_from
+_pack_frame = struct.Struct(">BHI").pack
 _read_body_size = struct.Struct(">Q").unpack_from
 
 type FrameHandler = Callable[[int, int, bytes], str | None]
@@ -60,7 +64,7 @@ class MalformedFrame(FrameInvalid):
 class FrameReader:
     """An incremental frame parser for one direction of a connection. Not thread-safe."""
 
-    __slots__ = ("_body_handler", "_fast_path", "_handler", "_parts", "limit", "missing")
+    __slots__ = ("_body_handler", "_direct", "_fast_path", "_handler", "_parts", "limit", "missing")
 
     def __init__(
         self,
@@ -77,10 +81,46 @@ class FrameReader:
         self._parts: list[Piece] = []
         self.missing = 0
         """Bytes needed to complete the buffered frame or its header; 0 if nothing is buffered."""
+        self._direct: tuple[int, LargeBody] | None = None
+        """The channel and the body of the last `direct_buffer`."""
 
     def clear(self) -> None:
         """Discard the buffered partial frame."""
-        self._parts, self.missing = [], 0
+        self._parts, self.missing, self._direct = [], 0, None
+
+    def direct_buffer(self, body_of: Callable[[int], LargeBody | None]) -> memoryview | None:
+        """Return a buffer into which the rest of a large body frame can be read without a copy.
+
+        `body_of` returns the body that a channel is receiving, or `None` to decline. The bytes that
+        go into the body are removed from the buffered frame, so `read` can continue at any point.
+        The handler always receives the frame's end, even if no payload is left in it.
+
+        Returns `None` if the next bytes must be passed to `read`. The caller must not keep the
+        buffer; see `LargeBody.next_buffer`.
+        """
+        if self.missing <= DIRECT_READ_SIZE:
+            return None
+        kind, channel, size = _read_frame(self._parts[0])
+        body = body_of(channel) if kind == BODY else None
+        if body is None or size > body.remaining:
+            return None
+        for piece in self._parts[0][7:], *self._parts[1:]:
+            body.add(piece)
+        self._expect_body(channel, self.missing - 1)
+        if not body.allocated:
+            return None
+        self._direct = channel, body
+        return body.next_buffer(self.missing - 1)
+
+    def direct_buffer_updated(self, size: int) -> None:
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
+        if self._direct is not None:  # otherwise the reader was cleared during the read
+            (channel, body), self._direct = self._direct, None
+            body.remaining -= size
+            self._expect_body(channel, self.missing - 1 - size)
+
+    def _expect_body(self, channel: int, size: int) -> None:
+        self._parts, self.missing = [_pack_frame(BODY, channel, size)], size + 1
 
     def read(self, data: bytes) -> bytes:
         """Pass all complete frames to the handler, and buffer a trailing partial frame.
@@ -104,10 +144,11 @@ class FrameReader:
         """Complete the buffered frame or its header, and return a result like `_read_frames`."""
         first, *middle = self._parts
         self.clear()
-        if self._body_handler and len(first) >= FRAME_OVERHEAD and last[-1] == FRAME_END:
-            kind, channel, _ = _read_frame(first)
-            if kind == BODY:
-                action = self._body_handler(kind, channel, b"", (first[7:], *middle, last[:-1]))
+        if self._body_handler and len(first) >= 7 and last[-1] == FRAME_END:
+            kind, channel, size = _read_frame(first)
+            pieces = first[7:], *middle, last[:-1]
+            if kind == BODY and size == sum(map(len, pieces)):
+                action = self._body_handler(kind, channel, b"", pieces)
                 if action is not LATER:
                     return None if action is None else b""
         return self._read_frames(b"".join((first, *middle, last)), 0, None)
@@ -180,8 +221,8 @@ class _Content:
     """A command whose content has not fully arrived."""
 
     command: Command
-    parts: list[bytes] = field(default_factory=list)
-    waiting: int = 0
+    body: LargeBody | None = None
+    """`None` until the content header arrives."""
 
 
 class CommandAssembler:
@@ -198,8 +239,18 @@ class CommandAssembler:
         self.waiting: dict[int, _Content] = {}
         """Incomplete commands, by channel number."""
 
-    def take(self, kind: int, channel: int, payload: bytes) -> Command | None:
-        """Add a frame, and return the command that it completes, if any. Raises `AMQPError`."""
+    def body_of(self, channel: int) -> LargeBody | None:
+        """Return the incomplete body that a channel is receiving, if any."""
+        content = self.waiting.get(channel)
+        return None if content is None else content.body
+
+    def take(
+        self, kind: int, channel: int, payload: bytes, pieces: Sequence[Piece] = ()
+    ) -> Command | None:
+        """Add a frame, and return the command that it completes, if any. Raises `AMQPError`.
+
+        `pieces` is the payload of a body frame from a `BodyHandler`.
+        """
         if kind == METHOD:
             self.waiting.pop(channel, None)
             if len(payload) < 4:
@@ -212,31 +263,36 @@ class CommandAssembler:
             content = self.waiting.get(channel)
             if content is None:
                 raise UnexpectedFrame(f"content without a method on channel {channel}")
-            (self._header if kind == HEADER else self._body)(content, payload)
-            if not content.waiting:
+            if kind == HEADER:
+                body = self._header(content, payload)
+            else:
+                body = self._body(content, pieces or (payload,))
+            if not body.remaining:
                 del self.waiting[channel]
-                if self._keep_bodies:
-                    content.command.body = b"".join(content.parts)
+                content.command.body = body.whole() if self._keep_bodies else None
                 return content.command
         elif kind != HEARTBEAT:
             raise FrameInvalid(f"unknown frame type {kind}")
         return None
 
-    def _header(self, content: _Content, payload: bytes) -> None:
+    def _header(self, content: _Content, payload: bytes) -> LargeBody:
         command = content.command
         if len(payload) < HEADER_SIZE:
             raise FrameInvalid(f"a content header on channel {command.channel} is too short")
-        command.size = content.waiting = _read_body_size(payload, 4)[0]
+        command.size = _read_body_size(payload, 4)[0]
         command.header = payload[12:]
+        content.body = (LargeBody if self._keep_bodies else DiscardedBody)(command.size)
+        return content.body
 
-    def _body(self, content: _Content, payload: bytes) -> None:
-        if content.command.header is None or len(payload) > content.waiting:
+    def _body(self, content: _Content, pieces: Sequence[Piece]) -> LargeBody:
+        body = content.body
+        if body is None or sum(map(len, pieces)) > body.remaining:
             raise FrameInvalid(
                 f"a body on channel {content.command.channel} is longer than its header announced"
             )
-        content.waiting -= len(payload)
-        if self._keep_bodies:
-            content.parts.append(payload)
+        for piece in pieces:
+            body.add(piece)
+        return body
 
 
 def describe_frame(kind: int, payload: bytes, problem: str = "") -> str:

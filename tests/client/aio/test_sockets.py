@@ -15,6 +15,7 @@ import trustme
 from minibroker import Broker
 from minibroker.model.flow_control import MEMORY
 from minibroker.server.tls import server_context
+from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker_client import aio
 from minibroker_client.aio.shells import sockets
 from minibroker_client.aio.shells.sockets import Answer, ReadingSwitch
@@ -160,7 +161,7 @@ def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
         if first_call == "read":
             shell.transport.resume_reading()
         else:  # on a Unix socket, the first write after the close fails
-            shell.transport.write(shell.protocol.heartbeat_frame)
+            shell.transport.write(HEARTBEAT_FRAME)
         with pytest.raises(MessageReturned):
             await publishing
         await connection.close()

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.network.protocol.connection import ProtocolConnection
+from minibroker_client.network.protocol.output import OutputBuffer
 from minibroker_client.network.socket_writer import SocketWriter
-from minibroker_client.transport.base import Address
 
 from ...support.tracing import run_profiled
 
@@ -43,8 +42,8 @@ class Sink:
         return len(piece)
 
 
-def create_sender(sink: Sink) -> tuple[ProtocolConnection, SocketWriter]:
-    output = ProtocolConnection(Address("amqp"), ProtocolShell())  # type: ignore[arg-type]  # a stub
+def create_sender(sink: Sink) -> tuple[OutputBuffer, SocketWriter]:
+    output = OutputBuffer(ProtocolShell())  # type: ignore[arg-type]  # a stub
     return output, SocketWriter(output, sink.write)
 
 
@@ -147,12 +146,12 @@ def test_a_handler_may_send_or_raise_at_any_point(
     first, second, third = (letter * size for letter in (b"1", b"2", b"h"))
     for moment in range(1, 500):
         pipe = Pipe()
-        output = ProtocolConnection(Address("amqp"), ProtocolShell())  # type: ignore[arg-type]  # a stub
+        output = OutputBuffer(ProtocolShell())  # type: ignore[arg-type]  # a stub
         sender = SocketWriter(output, pipe.write)
         seen = 0
 
         def handler(
-            output: ProtocolConnection = output, sender: SocketWriter = sender, pipe: Pipe = pipe
+            output: OutputBuffer = output, sender: SocketWriter = sender, pipe: Pipe = pipe
         ) -> None:
             output.put(third)
             pipe.send_all(sender)

@@ -14,7 +14,7 @@ from minibroker_client.exceptions import (
     OperationalError,
     RecoverableConnectionError,
 )
-from minibroker_client.network.protocol.amqp_client import AMQPChannel
+from minibroker_client.network.protocol.channel import ProtocolChannel
 
 from ...support.proxy import Proxy
 from ...support.waiting import TIMEOUT, wait_until
@@ -230,14 +230,14 @@ def test_a_full_confirm_window_does_not_extend_the_timeout_of_a_wait(
         for number in range(5):
             connection.Producer().publish(b"%d" % number, routing_key="q")
         proxy.refusing = False
-        publish = AMQPChannel.publish
+        publish = ProtocolChannel.publish
 
         def publish_to_a_silent_broker(*arguments):
             proxy.discarding = True
             return publish(*arguments)
 
         with monkeypatch.context() as patch:
-            patch.setattr(AMQPChannel, "publish", publish_to_a_silent_broker)
+            patch.setattr(ProtocolChannel, "publish", publish_to_a_silent_broker)
             with pytest.raises(TimeoutError, match="5 messages"):
                 connection.wait_for_confirms(0.3)
         proxy.cut_and_resume()

@@ -15,6 +15,7 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
+from minibroker.wire.large_bodies import DiscardedBody
 
 from ...support.raw_client import Received
 from ..pair import PLAIN, Client, frame, publish_frames
@@ -205,7 +206,7 @@ def test_an_oversized_message_closes_the_channel_once_received(
         assert client.feed(piece) == []
     content = client.server.channels[1].content
     assert content is not None
-    assert content.body is None
+    assert isinstance(content.body, DiscardedBody)
     close = channel_close(client.feed(frame(BODY, 1, bytes(rest))))
     assert close == spec.ChannelClose(
         406,

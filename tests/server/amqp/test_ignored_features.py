@@ -10,7 +10,7 @@ from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.method_table import METHODS
 from minibroker.model.profile import get_profile
-from minibroker.server.channels import HANDLERS
+from minibroker.server.amqp.channel import HANDLERS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS

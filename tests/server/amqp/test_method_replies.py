@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.model.method_table import METHODS
-from minibroker.server.channels import HANDLERS
+from minibroker.server.amqp.channel import HANDLERS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import LAYOUTS
 
@@ -97,12 +97,11 @@ def test_nowait_suppresses_the_reply(prepared: Client, method: MethodRecord) -> 
 def test_the_test_tables_cover_every_handled_method() -> None:
     asked = {type(method) for method, _ in ANSWERED} | {type(method) for method, *_ in REFUSED}
     handled = {*METHODS, *HANDLERS, spec.BasicAck, spec.BasicNack, spec.BasicReject}
-    elsewhere = {spec.ChannelClose, spec.JobsList, spec.JobsCancel, spec.JobsQos, spec.JobsRequest}
+    elsewhere = {spec.ChannelClose, spec.JobsQos, spec.JobsRequest}
     elsewhere |= {spec.BridgeLimits, spec.BridgeNotes, spec.BridgeStatus}
     assert handled == {*asked, *elsewhere} - {spec.BasicPublish}
     silent = {spec.BasicAck, spec.BasicNack, spec.BasicReject, spec.BasicRecoverAsync}
     silent |= {spec.BridgeStatus}
-    silent |= {spec.JobsList, spec.JobsCancel}  # always rejected
     answers = {record.__name__ for record in LAYOUTS if record.__name__.endswith("Ok")}
     assert {each.__name__ + "Ok" for each in handled - silent} <= answers
 

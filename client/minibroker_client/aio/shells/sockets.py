@@ -153,6 +153,8 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         self._reading = ReadingSwitch(self._loop.time)
         self._socket_closed = self._loop.create_future()
         self._buffer = memoryview(bytearray(READ_SIZE))
+        self._reads_directly = False
+        """Whether the next read goes into a message body instead of `_buffer`."""
         self._events_left = EVENTS_PER_ITERATION
         self.protocol = protocol_type(address, self)
         self._token_refresh = token_refresh_for(self.protocol, self._on_password_call_done)
@@ -447,12 +449,17 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read."""
-        return self._buffer
+        direct_buffer = self.protocol.reader.direct_buffer()
+        self._reads_directly = direct_buffer is not None
+        return self._buffer if direct_buffer is None else direct_buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         """Parse the bytes that were read, and dispatch the resulting events."""
         self._last_received = self._loop.time()
-        self.protocol.receive(bytes(self._buffer[:nbytes]))
+        if self._reads_directly:
+            self.protocol.reader.frames.direct_buffer_updated(nbytes)
+        else:
+            self.protocol.receive(bytes(self._buffer[:nbytes]))
         if self.protocol.closed:
             self._flush()
             self._end(None)

@@ -1,4 +1,4 @@
-"""The channel logic that both protocols share. It implements `transport.base.TransportChannel`.
+"""An AMQP 0-9-1 channel. It implements `transport.base.TransportChannel`.
 
 Reading and writing require the shell's guard. A method that waits for a reply returns the result of
 `ProtocolShell.perform`.
@@ -6,6 +6,7 @@ Reading and writing require the shell's guard. A method that waits for a reply r
 
 from __future__ import annotations
 
+import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -14,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Self, cast
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.constants import FRAME_END, METHOD
+from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties
 
@@ -28,35 +31,31 @@ from ...transport.base import (
     name_of,
 )
 from ...transport.deadlines import ReplyDeadline, ReplyTimeout
-from ...transport.method_fields import validate_fields
+from ...transport.method_fields import body_bytes, validate_fields
 from ...transport.property_records import make_record, to_field_table
 from ...transport.publishes import PublishTracker, Waiter
-from .deliveries import Route, SocketDelivery, Subscription, cache_put
+from .deliveries import BridgeDelivery, Route, SocketDelivery, SourceInfo, Subscription, cache_put
+from .publishing import PublishEncoder
 from .replies import close_error, consumer_tag_of, pop_pending
 from .shell import PendingAnswer, answered, stall_error
 
 if TYPE_CHECKING:
     from .connection import ProtocolConnection
 
+ACK = 60 << 16 | 80
+"""The class and method IDs of `basic.ack`, whose frame has a fixed size."""
+_pack_ack = struct.Struct(">BHIIQBB").pack
 WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 """RabbitMQ versions that close the connection when a stream delivery is nacked."""
 
 
 class ProtocolChannel:
-    """The protocol-independent part of a client channel.
+    """A channel of a `ProtocolConnection`.
 
     Code that sends must check `closed` while holding the guard. Another thread may answer the
     broker's `channel.close` at any time, and a frame sent after that reply is a connection error.
     """
 
-    encode: Callable[[Properties], bytes]
-    """Encodes properties for this protocol, and caches the result on the instance."""
-    publish: Callable[..., int]
-    """Publishes a message; see `TransportChannel`. Raises `ValueError` for a name
-    over 255 bytes.
-    """
-    ack: Callable[..., None]
-    """Acks a delivery; see `TransportChannel`. `drain` or the next call raises a broker error."""
     local_channel = None
 
     def __init__(self, connection: ProtocolConnection, number: int, listener: Listener) -> None:
@@ -79,7 +78,12 @@ class ProtocolChannel:
         """Encoded `basic.get` requests, by queue and `no_ack`."""
         self._page_parts: list[bytes] = []
         """The beginning of a page of jobs that exceeds one frame."""
+        self._encoder = PublishEncoder(connection, number)
         self.consumers: dict[str, Subscription] = {}
+        self.by_key: dict[bytes, Subscription] = {}
+        """The consumers by their encoded consumer tag."""
+        self.new_delivery: Callable[..., SocketDelivery] = SocketDelivery
+        """Creates a consumer's delivery. On a bridge's channel, it adds the last `bridge.entry`."""
         self.publish_tracker = PublishTracker()
         self.confirming = False
         self.has_background_confirms = False
@@ -171,7 +175,7 @@ class ProtocolChannel:
         """Queue a method that expects a reply, and return the pending reply."""
         method = validate_fields(method)
         pending = PendingAnswer(name_of(method), convert, consumer_tag_of(method))
-        return self._put_request(self.connection.encode(self.number, method), pending)
+        return self._put_request(method_frame(self.number, method), pending)
 
     def _put_request(self, data: bytes, pending: PendingAnswer) -> PendingAnswer:
         with self.connection.guard:
@@ -201,8 +205,42 @@ class ProtocolChannel:
         AMQP cannot encode.
         """
         record = make_record(values)
-        self.encode(record)
+        self._encoder.properties(record)
         return record
+
+    def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: Properties,
+        mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> int:
+        """Send `basic.publish`, and return the publish sequence number (0 outside confirm mode).
+
+        Raises `ValueError` if the exchange or routing key exceeds 255 bytes.
+        """
+        connection = self.connection
+        if type(body) is not bytes:
+            body = body_bytes(body)
+        shell = connection.shell
+        in_background = self.has_background_confirms
+        if not in_background:
+            shell.read_available()
+        if connection.blocked is not None and not self.is_exempt(properties):
+            self.before_publish(timeout)
+        if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
+            self.wait_until_sent(timeout)
+        pieces = self._encoder.frames(exchange, routing_key, body, properties, mandatory)
+        size = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+        confirming = self.confirming
+        with connection.guard:
+            number = connection.add_publish(self, pieces, size, confirming)
+            done = shell.push(confirming and not in_background)
+        if not done:
+            self.wait_until_sent(timeout, number)
+        return number
 
     def select_background_confirms(self) -> None:
         """Enter confirm mode without a round trip. See `SocketChannel`."""
@@ -427,11 +465,12 @@ class ProtocolChannel:
 
     def subscribed(self, consumer: Subscription) -> None:
         """Register a consumer that the broker has confirmed."""
-        self.consumers[consumer.tag] = consumer
+        self.consumers[consumer.tag] = self.by_key[consumer.tag.encode()] = consumer
 
     def unsubscribed(self, tag: str) -> None:
         """Unregister a consumer."""
         self.consumers.pop(tag, None)
+        self.by_key.pop(tag.encode(), None)
 
     def cancel(self, tag: str) -> Any:
         """Cancel a consumer with `basic.cancel`, and return its prefetched deliveries."""
@@ -472,7 +511,7 @@ class ProtocolChannel:
 
     def may_be_clustered(self) -> bool:
         """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
-        return "Erlang" in str(self.connection.server_properties.get("platform"))
+        return self.connection.is_erlang
 
     def may_refuse_nack(self, delivery: SocketDelivery) -> bool:
         """Return whether nacking this delivery might make the broker close the connection.
@@ -529,7 +568,7 @@ class ProtocolChannel:
         data = self._get_frames.get((queue, no_ack)) if type(queue) is str else None
         if data is None:
             method = validate_fields(spec.BasicGet(queue, no_ack))
-            data = self.connection.encode(self.number, method)
+            data = method_frame(self.number, method)
             cache_put(self._get_frames, (queue, no_ack), data)
         return self._put_request(data, PendingAnswer("basic.get"))
 
@@ -551,6 +590,21 @@ class ProtocolChannel:
                     with suppress(exceptions.AMQPError):  # the next request raises the cause
                         self.connection.shell.perform(pending)
         return None
+
+    def ack(self, tag: int, multiple: bool = False) -> None:
+        """Send `basic.ack`. If the broker rejects it, `drain` or the next call raises the error."""
+        if self.tag_offset:
+            self.ensure_open()
+            tag = self.to_broker_tag(tag)
+        if multiple:
+            self.settled = tag or self.last_tag
+        connection = self.connection
+        pieces = (_pack_ack(METHOD, self.number, 13, ACK, tag, multiple, FRAME_END),)
+        with connection.guard:
+            connection.add_frames(self, pieces, 21)
+            done = connection.shell.push()
+        if not done:
+            connection.shell.wait_until_sent()
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Send `basic.nack`.
@@ -610,6 +664,9 @@ class ProtocolChannel:
                     self.error = error
                 else:
                     self._closed_by_broker(error)
+            case spec.BridgeEntry():
+                info = SourceInfo._make(map(method.info.get, SourceInfo._fields))
+                self.new_delivery = partial(BridgeDelivery, info=info)
             case spec.JobsPart():
                 self._page_parts.append(method.data)
             case spec.ChannelCloseOk():

@@ -1,4 +1,4 @@
-"""Client properties and SASL responses, shared by both protocols.
+"""Client properties and SASL responses.
 
 Source: RabbitMQ documentation, "Client properties".
 """
@@ -13,6 +13,7 @@ from minibroker.version import __version__
 from minibroker.wire.amqp import encode_table
 from minibroker.wire.amqp.constants import (
     BLOCKED_DETAIL,
+    LARGE_FRAMES,
     MARKS_JOBS,
     NO_DEFAULT_CONSUMER_TIMEOUT,
     PROBES_QUEUES,
@@ -29,6 +30,7 @@ CAPABILITIES = (
     "connection.blocked",
     "authentication_failure_close",
     BLOCKED_DETAIL,
+    LARGE_FRAMES,
     MARKS_JOBS,
 )
 

@@ -9,6 +9,7 @@ import pytest
 from minibroker.errors import ConnectionForced as Forced
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDeclareOk
 from minibroker_client.exceptions import (
     AccessRefused,
@@ -177,7 +178,7 @@ def test_a_heartbeat_is_added_to_the_output(pair: Pair) -> None:
     assert not pair.client.size
     pair.client.send_heartbeat()
     assert pair.client.size
-    assert pair.take() == pair.client.heartbeat_frame
+    assert pair.take() == HEARTBEAT_FRAME
 
 
 def test_when_unblocked_is_already_done_if_not_blocked(pair: Pair) -> None:

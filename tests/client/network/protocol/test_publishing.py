@@ -8,6 +8,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.model.flow_control import MEMORY
+from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import (
     ChannelCloseOk,
     ConfirmSelect,
@@ -156,7 +157,7 @@ def test_a_confirm_wait_fails_if_another_caller_closes_the_channel(
     monkeypatch.setattr(pair, "perform", lambda pending, *_: pending)
     waiting = channel.confirmed(1)
     channel.close()
-    pair.client.receive(pair.client.encode(channel.number, ChannelCloseOk()))
+    pair.client.receive(method_frame(channel.number, ChannelCloseOk()))
     with pytest.raises(RecoverableConnectionError, match="channel is closed"):
         waiting.result()
 

@@ -10,6 +10,7 @@ import pytest
 
 from minibroker.model.flow_control import MEMORY
 from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.frames import method_frame
 from minibroker_client.exceptions import NotAllowed, UnexpectedFrame
 from minibroker_client.network.protocol.shell import PendingAnswer
 from minibroker_client.network.protocol.token_refresh import (
@@ -78,7 +79,7 @@ class Driver:
         self.pair.server.receive(output)
         self.pair.run_until_idle()
         method = spec.ConnectionUpdateSecret(token.encode(), "token refresh")
-        return output == self.pair.client.encode(0, method) and not self.pair.client.closed
+        return output == method_frame(0, method) and not self.pair.client.closed
 
 
 @pytest.mark.parametrize("padding", ["", "x", "xx", "???>>>"])
@@ -243,5 +244,5 @@ def test_the_next_call_raises_the_rejection_of_an_update(broker, connect):
 
 
 def test_an_unrequested_reply_is_a_protocol_error(pair):
-    pair.client.receive(pair.client.encode(0, spec.ConnectionUpdateSecretOk()))
+    pair.client.receive(method_frame(0, spec.ConnectionUpdateSecretOk()))
     assert isinstance(pair.client.reason, UnexpectedFrame)

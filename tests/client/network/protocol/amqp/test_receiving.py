@@ -14,7 +14,6 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid, UnexpectedFrame
-from minibroker_client.network.protocol.amqp_client import decode_header_properties
 from minibroker_client.network.protocol.deliveries import CACHE_SIZE, Route
 
 from ..pair import Pair
@@ -79,12 +78,12 @@ def test_the_route_cache_is_bounded_and_skips_long_routes(
     for number in range(CACHE_SIZE + 10):
         method = spec.BasicDeliver("t", number + 1, False, "e", str(number))
         pair.client.receive(b"".join(content_frames(1, method, PLAIN, b"x", 131_072)))
-    assert len(pair.client._routes) <= CACHE_SIZE
-    known = len(pair.client._routes)
+    assert len(pair.client.reader._routes) <= CACHE_SIZE
+    known = len(pair.client.reader._routes)
     long = encode_properties(Properties(headers={"h": "x" * 200}))
     method = spec.BasicDeliver("t", 9999, False, "e", "k")
     pair.client.receive(b"".join(content_frames(1, method, long, b"x", 131_072)))
-    assert len(pair.client._routes) == known
+    assert len(pair.client.reader._routes) == known
 
 
 def test_a_delivery_for_an_unknown_consumer_is_dropped(
@@ -157,10 +156,10 @@ def test_an_unrequested_get_ok_is_dropped(pair: Pair, channel: ProtocolChannel) 
 
 
 def test_properties_are_decoded_or_rejected() -> None:
-    assert decode_header_properties(b"") == Properties()
-    assert decode_header_properties(encode_properties(Properties(type="x"))).type == "x"
+    assert Route("e", "k", b"").properties == Properties()
+    assert Route("e", "k", encode_properties(Properties(type="x"))).properties.type == "x"
     with pytest.raises(SyntaxInvalid):
-        _ = Route("e", "k", b"\xff", decode_header_properties).properties
+        _ = Route("e", "k", b"\xff").properties
 
 
 def test_nothing_is_read_after_the_connection_closes(pair: Pair) -> None:

@@ -13,7 +13,7 @@ from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.typed_values import Float
 from minibroker_client.exceptions import NotImplementedByBroker
-from minibroker_client.network.protocol.amqp_client import FRAME_MAX
+from minibroker_client.network.protocol.connection import FRAME_MAX
 from minibroker_client.network.protocol.deliveries import CACHE_SIZE
 from minibroker_client.network.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address, Listener
@@ -63,7 +63,7 @@ def test_publish_prefixes_are_cached_and_a_full_cache_is_cleared(broker: Broker)
     record = channel.properties({})
     for number in range(CACHE_SIZE + 5):
         channel.publish("", str(number), b"", record)
-    assert len(channel._publish_prefixes) <= CACHE_SIZE
+    assert len(channel._encoder._prefixes) <= CACHE_SIZE
 
 
 def test_properties_that_exceed_a_frame_are_rejected_before_sending(broker: Broker) -> None:

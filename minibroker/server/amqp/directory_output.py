@@ -10,11 +10,10 @@ sending its message, and the server can keep reading the acks that free the disk
 
 from __future__ import annotations
 
-from ..errors import InternalError
-from ..wire.amqp.frames import Piece
-from .channels import MethodConnection
-from .native import NativeConnection
-from .protocol import OPEN
+from ...errors import InternalError
+from ...wire.amqp.frames import Piece
+from ..protocol import OPEN
+from .methods import MethodConnection
 
 GONE = "the data directory was deleted, moved or replaced"
 MAX_IN_FLIGHT = 4 << 20
@@ -27,7 +26,6 @@ class DirectoryOutput:
     def __init__(self, connection: MethodConnection) -> None:
         self._connection = connection
         connection.can_withhold_output = True
-        self._notifies_early = isinstance(connection, NativeConnection)
         self.withheld: list[Piece] = []
         """Output that waits for a failed write. The owner must call `take` again periodically."""
 
@@ -50,10 +48,11 @@ class DirectoryOutput:
         else:
             connection.awaits_receipt = False
         is_full = connection.flow_control.blocked and connection.flow_control.is_disk_full
-        if self._notifies_early and not is_full:
+        notifies_early = connection.extensions is not None
+        if notifies_early and not is_full:
             connection.in_flight_allowance = MAX_IN_FLIGHT
         if is_full or connection.blocked_sent:
-            pieces += self._notification(is_full and self._notifies_early)
+            pieces += self._notification(is_full and notifies_early)
         return pieces
 
     def _withhold(self, pieces: list[Piece], failure: str, is_gone: bool) -> list[Piece]:

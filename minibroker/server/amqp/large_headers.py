@@ -5,14 +5,15 @@ dead-lettering can produce any size. RabbitMQ sends the oversized frame. A clien
 limit then closes the connection, and receives the same message again after each reconnect.
 
 Many AMQP 0-9-1 clients accept the frame, so the first delivery is sent intact, as on RabbitMQ. Only
-redeliveries and stream deliveries are shortened. The native client always enforces its limit.
+redeliveries and stream deliveries are shortened. A client with the extensions enforces its
+limit, so its first deliveries are shortened too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..wire.properties import Properties
+from ...wire.properties import Properties
 
 OMITTED_HEADERS = "x-omitted-headers"
 """The header that gives the number of headers that were left out of a delivery."""

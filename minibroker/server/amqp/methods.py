@@ -1,8 +1,6 @@
-"""Channels and AMQP 0-9-1 method handling, shared by the AMQP 0-9-1 and native protocols.
+"""A connection's methods, errors and events: everything above its frames.
 
-The `amqp` and `native` packages add the encoding. The model implements most methods. Acks and the
-methods in `HANDLERS` also need server-side work: sending messages, tracking consumers, or ordering
-output before a reply.
+`amqp_connection` adds the framing, and `channel` has the methods on one channel.
 """
 
 from __future__ import annotations
@@ -11,106 +9,71 @@ import re
 from abc import abstractmethod
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
-from ..common.protocol_number import check_peer
-from ..errors import (
+from ...errors import (
     AMQPError,
     ChannelException,
     ChannelInvalid,
-    CommandInvalid,
-    DiscardCounter,
     NotAllowed,
-    PreconditionFailed,
     SyntaxInvalid,
 )
-from ..jobs.names import WORKER_TAG_PREFIX
-from ..model.access import AnswerPending
-from ..model.admission import JOBS_ARE_BLOCKED, PublishDeferred
-from ..model.channel import Channel
-from ..model.commits import Committed
-from ..model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
-from ..model.flow_control import ADMITTED
-from ..model.limits import check_size
-from ..model.message import Message
-from ..model.message_size import properties_size
-from ..model.method_table import METHODS, NotWritten, call
-from ..model.queues import Entry
-from ..wire.amqp import spec
-from ..wire.amqp.frames import Piece, method_frame
-from ..wire.amqp.spec import MethodRecord
-from ..wire.fields import short
-from ..wire.properties import Properties
-from .confirms import Confirms
-from .incomplete import UNCOUNTED_BYTES
+from ...jobs.names import WORKER_TAG_PREFIX
+from ...model.access import AnswerPending
+from ...model.admission import JOBS_ARE_BLOCKED, PublishDeferred
+from ...model.channel import Channel
+from ...model.commits import Committed
+from ...model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
+from ...model.flow_control import ADMITTED
+from ...model.message import Message
+from ...model.queues import Entry
+from ...wire.amqp import spec
+from ...wire.amqp.frames import Piece, method_frame
+from ...wire.amqp.spec import MethodRecord
+from ...wire.fields import short
+from ...wire.large_bodies import coalesce
+from ...wire.properties import Properties
+from ..protocol import CLOSING, OPEN, ServerConnection
+from ..sasl import LoginRefused
+from .channel import ServerChannel
+from .deliveries import DeliveryEncoder
 from .job_requests import JobRequests
 from .large_headers import Encode, without_largest_headers
-from .protocol import CLOSING, OPEN, ServerConnection
-from .sasl import LoginRefused
-
-if TYPE_CHECKING:
-    from .amqp.deliveries import DeliveryEncoder
-    from .native.deliveries import NativeDeliveryEncoder
 
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
 UPDATE_SECRET = (10, 70)
 BASIC_PUBLISH = (60, 40)
 _QUOTED_OCTETS = re.compile(r"<<.*>>")
-CACHE_SIZE = 1000
-"""Maximum number of entries in each of a connection's encoding caches."""
-MAX_CACHED_PROPERTIES = 256
-"""Maximum size in bytes of encoded properties that are cached."""
-SMALL_PROPERTIES = 4096
-DECODED_FACTOR = 32
-"""Small properties count as this multiple of their encoded size, which avoids measuring them."""
 MAX_REASON = 255
 """Maximum size in bytes of the text of `connection.blocked`, which is a short string."""
-BULK_ACK_THRESHOLD = 4
-"""Up to this many acks are as fast one at a time as with `multiple`."""
 
 
-class PropertiesCache:
-    """Decodes the properties of one connection's publishes, and caches short encodings."""
+class Extensions(NamedTuple):
+    """The client property `minibroker.extensions`. Source: docs/reference/amqp-extensions.md."""
 
-    __slots__ = ("_decode", "known")
-
-    def __init__(self, decode: Callable[[bytes], Properties]) -> None:
-        self._decode = decode
-        self.known: dict[bytes, Properties] = {}
-
-    def get(self, data: bytes) -> Properties:
-        """Return the properties for encoded bytes. Raises the errors of the decode function."""
-        found = self.known.get(data)
-        if found is not None and found.checked:
-            return found
-        properties = self._decode(data)
-        if len(data) <= MAX_CACHED_PROPERTIES:
-            # The first message owns its headers. From the second on, the cached instance stays here
-            # and each message gets a copy.
-            properties.reused = found is not None
-            if len(self.known) >= CACHE_SIZE:
-                self.known.clear()
-            self.known[data] = properties
-        return properties
+    credit: int
+    """The initial credit in bytes; 0 is unlimited."""
+    returns_rejected: bool
 
 
 class MethodConnection(ServerConnection):
-    """A connection whose protocol uses AMQP 0-9-1 methods. Guarded by the broker's lock."""
+    """The part of `AMQPConnection` that handles whole methods. Guarded by the broker's lock."""
 
-    deliveries: DeliveryEncoder | NativeDeliveryEncoder
+    deliveries: DeliveryEncoder
     """The encoder for outgoing messages."""
     login_budget = 16 << 10
     """Twice the size of the one frame that a login takes."""
     reports_counts = True
+    extensions: Extensions | None = None
+    """The choices of a client on `minibroker://` or a shared directory; `None` for any other."""
 
     def begin(self) -> None:
         """Initialize with no channels and with AMQP 0-9-1 method encoding."""
         self.capabilities: frozenset[str] = frozenset()
         """The capabilities that the client announced."""
         self.channels: dict[int, Any] = {}
-        """The protocol's `ServerChannel` instances, by channel number."""
+        """The `ServerChannel` instances, by channel number."""
         self.method_frame = method_frame
         """The method encoder, which is replaced for AMQP 0-8 clients."""
         self._close_replies: dict[int, Piece] = {}
@@ -126,15 +89,17 @@ class MethodConnection(ServerConnection):
         self.can_withhold_output = False
         self.job_requests = JobRequests(self)
 
-    # -- Protocol hooks
-
+    @abstractmethod
     def handshake_method(self, method: MethodRecord) -> bool:
         """Handle a handshake method, and return whether it is valid in the current state."""
-        return False
 
     @abstractmethod
     def new_channel(self, number: int, model: Channel) -> ServerChannel:
-        """Create the protocol's `ServerChannel` for a model channel."""
+        """Create the `ServerChannel` for a model channel."""
+
+    def delivery_capacity(self) -> int:
+        """Return the client's remaining credit in bytes, capped at one delivery window."""
+        return min(super().delivery_capacity(), self.deliveries.credit)
 
     # -- Input
 
@@ -245,9 +210,9 @@ class MethodConnection(ServerConnection):
         """Repeat an interrupted publish when the authentication service has answered."""
         self.wait_for(pending, partial(self._retry, channel, pending))
 
-    def is_behind_parked(self, number: object) -> bool:
+    def is_behind_parked(self, number: int) -> bool:
         """Return whether a channel has a parked publish, which then holds up all further input."""
-        if type(number) is int and number in self.parked:
+        if number in self.parked:
             self.deferred = self.parked.pop(number)
         return self.deferred is not None
 
@@ -270,6 +235,9 @@ class MethodConnection(ServerConnection):
                         self._retry(channel, publish)
                 self._notify_jobs()
         output = super().take()
+        if self.deliveries.has_large_pieces:
+            self.deliveries.has_large_pieces, self.has_large_pieces = False, True
+            output = list(coalesce(output))
         if self.job_requests.is_paused:
             self.job_requests.resume()
         return output
@@ -317,6 +285,9 @@ class MethodConnection(ServerConnection):
             assert self.model is not None
             self.broker._refresh_access(self.model)
             self.send(0, spec.ConnectionUpdateSecretOk())
+        elif self.state is OPEN and self.extensions and isinstance(method, spec.ConnectionCredit):
+            self.deliveries.credit += method.size
+            self.owner.wake()
         elif not self.handshake_method(method):
             raise ChannelInvalid(f"unexpected method in connection state {self.state.value}")
 
@@ -348,7 +319,7 @@ class MethodConnection(ServerConnection):
 
     def _close_method(self, channel: ServerChannel, ids: tuple[int, int]) -> None:
         if ids == BASIC_PUBLISH:
-            channel.count_discarded(1)
+            channel.count_discarded()
         elif ids == CLOSE_OK:
             del self.channels[channel.number]
         elif ids == CLOSE:  # simultaneous close: the reply to the server's is still due
@@ -498,216 +469,3 @@ class MethodConnection(ServerConnection):
         self.channels.clear()
         self.parked.clear()
         self.deferred = None
-
-
-class ServerChannel:
-    """A channel that is open, or that the server has closed and is awaiting `close-ok` for."""
-
-    __slots__ = (
-        "closing", "confirms", "connection", "content", "counted", "error_records", "model",
-        "number",
-    )  # fmt: skip
-
-    def __init__(self, connection: MethodConnection, number: int, model: Channel) -> None:
-        self.connection = connection
-        self.number = number
-        self.model = model
-        model.defers_publishes = True
-        self.content: Any = None
-        """The publish that has not fully arrived, if any."""
-        self.counted = 0
-        """The bytes that `content` adds to the connection's incomplete messages."""
-        self.closing = False
-        """Whether the server has sent `channel.close`. Frames are ignored until the
-        reply arrives.
-        """
-        self.error_records: tuple[DiscardCounter, ...] = ()
-        """The records of the client's error that has closed the channel."""
-        self.confirms = Confirms()
-
-    def method(self, method: MethodRecord) -> None:
-        """Execute a method and send its reply. Raises `AMQPError`."""
-        kind = type(method)
-        if isinstance(method, spec.BasicAck):
-            self.model.ack(method.delivery_tag, method.multiple)
-        elif isinstance(method, spec.BasicNack):
-            self.model.nack(method.delivery_tag, method.multiple, method.requeue)
-        elif isinstance(method, spec.BasicReject):
-            self.model.reject(method.delivery_tag, method.requeue)
-        elif kind is spec.ChannelOpen:
-            raise ChannelInvalid("second 'channel.open' seen")
-        elif kind in HANDLERS or kind in METHODS:
-            self.connection.drain()  # earlier deliveries must precede the reply
-            answer = HANDLERS[kind](self, method) if kind in HANDLERS else self._call(method)
-            if answer is not None:
-                self.connection.send(self.number, answer)
-        else:
-            raise CommandInvalid("unimplemented method")
-
-    def _call(self, method: MethodRecord) -> MethodRecord | None:
-        try:
-            return call(self.model, method)
-        except NotWritten as error:
-            if not self.connection.can_withhold_output:
-                raise
-            self.connection.awaits_receipt = True
-            return error.reply
-
-    def check_body_size(self, exchange: str, key: str, properties: Properties, size: int) -> None:
-        """Raise `PreconditionFailed` if a body that the server has not stored is too large."""
-        try:
-            check_size(size, self.model.max_message_size, self.model.vhost.profile)
-        except AMQPError as error:
-            self.model._report_refusal(error, exchange, key, properties, size)
-            raise
-
-    def count_content(self, exchange: str, key: str, properties: Properties, size: int) -> None:
-        """Count a message whose body of `size` bytes is still to come. Raises `AccessRefused`."""
-        if size > UNCOUNTED_BYTES:  # a user who may not publish must not raise the alarm either
-            try:
-                self.model.connection.access.check("write", "exchange", exchange)
-            except AMQPError as error:
-                self.model._report_refusal(error, exchange, key, properties, size)
-                raise
-            except AnswerPending as pending:
-                count = partial(self.count_content, exchange, key, properties, size)
-                pending.retry = lambda _: self.closing or count()
-                self.connection.publish_after(self, pending)
-                return
-        encoded = len(properties.encoded or properties.packed or b"")
-        is_small = encoded <= SMALL_PROPERTIES
-        self.counted = size + (
-            DECODED_FACTOR * encoded if is_small else properties_size(properties)
-        )
-        self.connection.incomplete.add(self.counted)
-
-    def count_discarded(self, publishes: int) -> None:
-        """Count publishes that are ignored because the channel is closing."""
-        for record in self.error_records:
-            record.discarded += publishes
-
-    def end_content(self) -> None:
-        """Forget the incomplete publish, because it is now complete or the channel is closing."""
-        self.content = None
-        self.connection.incomplete.remove(self.counted)
-        self.counted = 0
-
-    @property
-    def may_finish(self) -> bool:
-        """Whether the rest of the current body is exempt from flow control; see `incomplete`."""
-        return bool(self.counted and self.connection.incomplete.reserved)
-
-    def ack_range(self, first: int, last: int) -> None:
-        """Ack the delivery tags from `first` to `last`.
-
-        Raises `AMQPError` at the first unknown tag.
-        """
-        model = self.model
-        if first == last:
-            model.ack(first)
-            return
-        while first <= last:
-            # beyond one batch, queues are updated later
-            number = min(last - first + 1, model.vhost.work_batch_size)
-            end = first + number - 1
-            # Unacked tags are in ascending order. If the lowest `number` of them are exactly this
-            # range, one `multiple` ack settles them at a third of the cost.
-            run = list(islice(model._unacked, number)) if number > BULK_ACK_THRESHOLD else []
-            if len(run) == number and run[0] == first and run[-1] == end:
-                model.ack(end, multiple=True)
-            else:
-                for tag in range(first, end + 1):
-                    model.ack(tag)
-            first = end + 1
-
-    def send_close(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Send `channel.close` with the error, after the model channel has been closed."""
-        self.closing = True
-        self.end_content()
-        self.connection.deliveries.clear_cache()
-        self.connection.send(
-            self.number, spec.ChannelClose(error.reply_code, error.reply_text, class_id, method_id)
-        )
-
-
-def _consume(channel: ServerChannel, method: spec.BasicConsume) -> MethodRecord | None:
-    tag = channel.model.consume(
-        method.queue,
-        tag=method.consumer_tag,
-        no_ack=method.no_ack,
-        exclusive=method.exclusive,
-        arguments=method.arguments,
-    )
-    return None if method.nowait else spec.BasicConsumeOk(tag)
-
-
-def _cancel(channel: ServerChannel, method: spec.BasicCancel) -> MethodRecord | None:
-    channel.model.cancel(method.consumer_tag)
-    channel.connection.deliveries.clear_cache()
-    return None if method.nowait else spec.BasicCancelOk(method.consumer_tag)
-
-
-def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
-    got = channel.model.get(method.queue, method.no_ack)
-    if got is None:
-        return spec.BasicGetEmpty()
-    entry, message = got.entry, got.entry.message
-    answer = spec.BasicGetOk(
-        entry.tag, entry.redelivered, message.exchange, message.routing_key, got.message_count
-    )
-    try:
-        channel.connection.send_content(channel.number, answer, message)
-    except (TypeError, ValueError) as error:  # cannot be encoded; see `undeliverable`
-        channel.connection.owner.log("dropped", queue=entry.queue.name, reason=str(error))
-        if not method.no_ack:
-            channel.model.ack(entry.tag)
-        return spec.BasicGetEmpty()
-    return None
-
-
-def _close(channel: ServerChannel, _: spec.ChannelClose) -> None:
-    del channel.connection.channels[channel.number]
-    channel.model.close()
-    channel.connection.deliveries.clear_cache()
-    channel.connection.send_channel_close_ok(channel.number)
-
-
-def _flow(channel: ServerChannel, method: spec.ChannelFlow) -> MethodRecord | None:
-    channel.connection.awaits_receipt = True
-    return call(channel.model, method)
-
-
-def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
-    channel.model._begin_commit(send_event=True)
-    channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
-
-
-def _retired_job_request(_channel: ServerChannel, _: spec.JobsList | spec.JobsCancel) -> None:
-    """Close only the channel, because the client would repeat its request on a new connection."""
-    check_peer("client", {}, PreconditionFailed)  # the sender has no protocol number
-
-
-def _job_request(channel: ServerChannel, method: spec.JobsRequest) -> None:
-    connection = channel.connection
-
-    def respond(outcome: list[MethodRecord] | AMQPError) -> None:
-        if isinstance(outcome, AMQPError):
-            connection.handle_error(channel, outcome, *spec.LAYOUTS[type(method)][:2])
-            return
-        for reply in outcome:
-            connection.send(channel.number, reply)
-
-    connection.job_requests.submit(channel.model, method, respond)
-
-
-HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
-    spec.BasicCancel: _cancel,
-    spec.BasicConsume: _consume,
-    spec.BasicGet: _get,
-    spec.ChannelClose: _close,
-    spec.ChannelFlow: _flow,
-    spec.JobsCancel: _retired_job_request,
-    spec.JobsList: _retired_job_request,
-    spec.JobsRequest: _job_request,
-    spec.TxCommit: _tx_commit,
-}

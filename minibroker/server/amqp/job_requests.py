@@ -1,7 +1,7 @@
-"""Answers `jobs.request`, in AMQP 0-9-1 and the native protocol.
+"""Answers `jobs.request`.
 
 A request can read many messages and wait for the disk, so only a quick count or lookup runs in the
-server's event loop, and any other in a thread. Source: docs/reference/native-protocol.md.
+server's event loop, and any other in a thread. Source: docs/reference/amqp-extensions.md.
 """
 
 from __future__ import annotations
@@ -11,15 +11,16 @@ from collections import deque
 from collections.abc import Callable
 from typing import cast
 
-from ..errors import AMQPError, InternalError, PreconditionFailed, ResourceError
-from ..jobs.requests import JobRequest, Operation, parse_states
-from ..model.channel import Channel
-from ..model.contents import JobResult, Peek
-from ..model.jobs import check_access, listed_jobs
-from ..wire.amqp import spec
-from ..wire.job_pages import pack_page
-from ..wire.native import pack
-from .protocol import ServerConnection
+from msgpack import packb
+
+from ...errors import AMQPError, InternalError, PreconditionFailed, ResourceError
+from ...jobs.requests import JobRequest, Operation, parse_states
+from ...model.channel import Channel
+from ...model.contents import JobResult, Peek
+from ...model.jobs import check_access, listed_jobs
+from ...wire.amqp import spec
+from ...wire.job_pages import pack_page
+from ..protocol import ServerConnection
 
 type Respond = Callable[[list[spec.MethodRecord] | AMQPError], None]
 MAX_PENDING = 100
@@ -112,7 +113,7 @@ class JobRequests:
         data = (
             pack_page(listed_jobs(result), result.next)
             if isinstance(result, Peek)
-            else pack(result)
+            else packb(result)
         )
         size = min(self._connection.frame_max or MAX_PART, MAX_PART) - PART_OVERHEAD
         *parts, last = (data[start : start + size] for start in range(0, len(data), size))
