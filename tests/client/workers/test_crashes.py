@@ -13,7 +13,7 @@ from minibroker import ManualClock
 from minibroker.jobs.headers import CRASH_COUNT
 from minibroker_client import Queue, RemoteError
 from minibroker_client.workers.jobs import crashes
-from minibroker_client.workers.sessions.stalls import StallWatch
+from minibroker_client.workers.sessions.session import StallWatch
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import Gate, publish, redeliver, take_all

@@ -12,7 +12,7 @@ import pytest
 from minibroker import Properties
 from minibroker_client import Exchange, Queue, Worker, aio, binding
 from minibroker_client.exceptions import AccessRefused, PreconditionFailed
-from minibroker_client.workers.sessions.options import ConnectionOptions
+from minibroker_client.workers.sessions.destination import ConnectionOptions
 from minibroker_client.workers.worker.blocking import WorkerThread
 
 from ...support.servers.kinds import create_server

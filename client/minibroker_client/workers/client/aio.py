@@ -17,10 +17,9 @@ from ...queue import Queue
 from ..messages.bodies import decode
 from ..messages.models import model_of, to_plain
 from ..messages.outgoing import JobId, JobMessage, OutgoingJob, compression_for
-from ..sessions.destination import Url
-from ..sessions.options import CallOptions, ConnectionOptions, check_names
+from ..sessions.destination import ConnectionOptions, Url, check_names
 from ..sessions.session import Sessions
-from .arguments import check_timeout, checked_priority, prepare_send
+from .arguments import CallOptions, check_timeout, checked_priority, prepare_send
 from .base import PinnedUrl
 from .connections.loop import LoopRequests
 from .control.aio import JobControl

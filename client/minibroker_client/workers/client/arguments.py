@@ -1,10 +1,10 @@
-"""Checks of the arguments that several of a client's methods have."""
+"""The types and checks of the arguments that both clients' methods have."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any
+from typing import Any, TypedDict
 
 from minibroker.jobs.requests import UNIQUE_SCOPES, Unique
 from minibroker.wire.properties import CONDITION
@@ -14,6 +14,16 @@ from ...queue import Queue
 from ..dialects.delay_stages import parse_delay
 from ..messages.headers import application_headers
 from ..messages.outgoing import OutgoingJob
+
+
+class CallOptions(TypedDict, total=False):
+    """The arguments of `JobClient.call`, apart from `result_type`."""
+
+    timeout: float | None
+    headers: Mapping[str, Any] | None
+    serializer: str | None
+    compression: str | None
+    priority: int
 
 
 def name_of(queue: str | Queue) -> str:

@@ -1,16 +1,45 @@
-"""What workers and job clients conclude from their URL and options before they connect."""
+"""The URL and connection options of workers and job clients, before they connect."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from inspect import signature
+from typing import Any, TypedDict
+
+from minibroker.common.advice import did_you_mean
 
 from ...lifecycle.reconnect import Outage
-from ...settings.parameters import Parameters, destinations
+from ...settings.parameters import Parameters, Password, destinations
 from ...settings.records import Errback, RetrySettings, Settings
 from ...transport.base import EmbeddedBroker
 
 type Url = str | Sequence[str] | EmbeddedBroker
+
+
+class ConnectionOptions(TypedDict, total=False):
+    """The arguments of `aio.connect`."""
+
+    userid: str | None
+    password: Password
+    virtual_host: str | None
+    port: int | None
+    ssl: bool | Mapping[str, Any]
+    connect_timeout: float | None
+    heartbeat: float | None
+    recover: bool
+    accept: Iterable[str] | None
+    transport_options: Mapping[str, Any] | None
+
+
+def check_names(owner: object, init: Callable[..., None], options: Iterable[str]) -> None:
+    """Raise `TypeError` with a suggestion if a constructor has received an unknown keyword."""
+    known = ConnectionOptions.__annotations__
+    for name in options:
+        if name not in known:
+            hint = did_you_mean(name, [*signature(init).parameters, *known])
+            raise TypeError(
+                f"{type(owner).__name__}() got an unexpected keyword argument {name!r}{hint}"
+            )
 
 
 def needs_loop(url: Url, options: Mapping[str, Any] | None) -> bool:

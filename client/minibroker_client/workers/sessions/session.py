@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from asyncio import FIRST_COMPLETED
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cached_property, partial
+from math import inf
 from typing import Any
 
+from ...aio.async_connection import Connection, PendingConnection
 from ...aio.connecting import prepare_connection
 from ...exceptions import LeaseLost
 from ...lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, reconnect
@@ -25,9 +28,7 @@ from ..dialects import Dialect, dialect_for
 from ..dialects.rabbitmq import Step
 from ..messages.outgoing import JobMessage, OutgoingJob
 from .destination import Url, new_outage
-from .failover import Failover
 from .pool import ChannelPool
-from .stalls import StallWatch
 
 MIN_PROBE_TIMEOUT = 1.0
 
@@ -127,6 +128,37 @@ class Session:
 
 def _log_lost_lease(error: LeaseLost) -> None:
     logger.warning("a lease expired before its job ended, so the job runs again: %s", str(error))
+
+
+class StallWatch:
+    """Detects a job that has frozen the event loop, for example by holding the GIL.
+
+    Its timer records when it runs late enough to have missed a heartbeat or lease renewal.
+    """
+
+    def __init__(self, tolerated: float) -> None:
+        self._loop, self._tolerated = asyncio.get_running_loop(), tolerated
+        self._due, self._last_stall = inf, -inf
+        self._timer: asyncio.TimerHandle | None = None
+        if tolerated:
+            self._tick()
+
+    def has_stalled(self) -> bool:
+        """Return whether a stall is recent enough to explain a lost connection."""
+        now = self._loop.time()
+        if now - self._due > self._tolerated / 2:
+            self._last_stall = now
+        return now - self._last_stall < 3 * self._tolerated
+
+    def close(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _tick(self) -> None:
+        self.has_stalled()
+        self._due = self._loop.time() + self._tolerated / 4
+        self._timer = self._loop.call_at(self._due, self._tick)
 
 
 class Sessions:
@@ -246,3 +278,89 @@ class Sessions:
         finally:
             if self._probe is not None:
                 self._probe.cancel()
+
+
+class Failover:
+    """Opens a client's connections, one at a time.
+
+    A round of attempts outlives a caller that is cancelled, and the next caller continues it.
+    Otherwise callers with a short deadline would never get past a frozen server.
+    """
+
+    def __init__(self, pending: PendingConnection) -> None:
+        self._pending = pending
+        self._attempts: list[asyncio.Task[Connection]] = []
+        self._round_start = 0.0
+        self._first = 0
+        """The index of the URL with which the current round has started."""
+        self._previous: ChannelPool | None = None
+        """The result of the previous round."""
+
+    async def connect(self, seconds: float | None) -> ChannelPool:
+        """Try the URLs in order, and start at the next one when one has used its share of time.
+
+        The earlier attempt continues, because its server may only be slow.
+        """
+        if len(self._pending.urls) == 1:
+            return ChannelPool(await self._pending)
+        total = inf if seconds is None else seconds
+        if self._attempts and self._is_round_stale(total):
+            await self.close()
+        if not self._attempts:
+            self._round_start, self._first = _now(), self._first_url()
+            self._start_attempt()
+        attempts = self._attempts
+        while not (done := [each for each in attempts if each.done()]):
+            timeout = self._time_to_next_attempt(total)
+            ended, _ = await asyncio.wait(attempts, timeout=timeout, return_when=FIRST_COMPLETED)
+            if not ended:
+                self._start_attempt()
+        chosen = next(filter(_has_connected, done), done[0])
+        self._attempts = [chosen]  # for the next caller, if this one is cancelled now
+        await _abandon([each for each in attempts if each is not chosen])
+        self._attempts = []
+        self._previous = ChannelPool(chosen.result())
+        return self._previous
+
+    def _is_round_stale(self, total: float) -> bool:
+        """Return whether an earlier caller's round has failed, or has used up `total` seconds."""
+        if any(map(_has_connected, self._attempts)):
+            return False
+        return _now() - self._round_start >= total or any(each.done() for each in self._attempts)
+
+    def _time_to_next_attempt(self, total: float) -> float | None:
+        """Return the seconds until an attempt starts at the next URL, or `None` for never."""
+        urls, started = self._pending.urls, len(self._attempts)
+        share, limit = total / len(urls), urls[0].connect_timeout or inf
+        if started == len(urls) or limit <= share:  # one attempt also tries all URLs in turn
+            return None
+        return self._round_start + started * share - _now()
+
+    def _first_url(self) -> int:
+        """Return the index at which a new round starts: 0, or just after a silent server."""
+        lost, self._previous = self._previous, None
+        if lost is None or not lost.shell.went_silent:
+            return 0
+        return self._pending.urls.index(lost.urls[0]) + 1
+
+    def _start_attempt(self) -> None:
+        first_url = self._first + len(self._attempts)
+        self._attempts.append(asyncio.create_task(self._pending.connect(first_url)))
+
+    async def close(self) -> None:
+        """End the current round of attempts."""
+        attempts, self._attempts = self._attempts, []
+        await _abandon(attempts)
+
+
+async def _abandon(attempts: list[asyncio.Task[Connection]]) -> None:
+    for attempt in [each for each in attempts if not each.cancel() and _has_connected(each)]:
+        await ChannelPool(attempt.result()).close()
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def _has_connected(attempt: asyncio.Task[Connection]) -> bool:
+    return attempt.done() and not attempt.cancelled() and attempt.exception() is None

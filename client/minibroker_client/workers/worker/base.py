@@ -30,8 +30,7 @@ from ..handlers.handler import (
     parse_timeout,
 )
 from ..messages.models import model_of
-from ..sessions.destination import Url, memory_broker_name
-from ..sessions.options import ConnectionOptions, check_names
+from ..sessions.destination import ConnectionOptions, Url, check_names, memory_broker_name
 from ..sessions.session import Sessions
 from ..stopping import signals
 from ..waits import first_of

@@ -32,8 +32,7 @@ from ..sessions.session import Session, Sessions
 from ..stopping.causes import Stop, has_job_ended_the_loop
 from ..stopping.signals import running_workers
 from .pipeline import Pipeline, Step
-from .prefetch import SharedPrefetch
-from .slots import Limits, Scheduler
+from .slots import Limits, Scheduler, SharedPrefetch
 
 MAX_PARKED = 1000
 """The number of finished jobs that may wait for a blocked broker without occupying a slot."""
