@@ -1,6 +1,6 @@
 """The worker for blocking programs.
 
-It runs the asyncio worker in a background thread, which also keeps the connection alive while
+It runs the worker's event loop in a background thread, which also keeps the connection alive while
 handlers block.
 """
 
