@@ -168,7 +168,7 @@ def test_interrupted_send_leaves_no_lock_held(short_tmp_path):
 def test_interrupts_use_up_no_channel(tmp_path, limit):
     with JobClient(tmp_path.as_uri()) as client:
         send_three(client)
-        turns = client._client()[1]._sends._turns
+        turns = client._connections()[1]._sends._turns
 
         def trial(run):
             run(partial(client.send, "a", "new"))

@@ -64,7 +64,7 @@ def test_client_keeps_a_server_that_answers_after_a_timeout(broker, monkeypatch)
     async def main():
         async with aio.JobClient([broker.url, broker.url]) as client:
             await client.send("jobs", 1)
-            current = client._state().sender.requests._sessions
+            current = client._connections().sender().requests._sessions
             current.on_timeout(3)
             await current._probe
             return current._current.connection.connected

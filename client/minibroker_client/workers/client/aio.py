@@ -4,43 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Any, Self, Unpack, overload
 
-from minibroker.jobs.headers import EXCEPTION_CLASSES, EXCEPTION_MESSAGE, EXCEPTION_TYPE
 from minibroker.jobs.requests import Unique
 
-from ...exceptions import RemoteError
 from ...queue import Queue
-from ..messages.bodies import decode
-from ..messages.models import model_of, to_plain
-from ..messages.outgoing import JobId, JobMessage, OutgoingJob, compression_for
-from ..sessions.destination import ConnectionOptions, Url, check_names
-from ..sessions.session import Sessions
-from .arguments import CallOptions, check_timeout, checked_priority, prepare_send
-from .base import PinnedUrl
-from .connections.loop import LoopRequests
+from ..messages.outgoing import JobId, JobMessage, OutgoingJob
+from ..sessions.destination import ConnectionOptions, Url
+from .arguments import CallOptions, prepare_send
+from .base import BaseJobClient
+from .connections.loop import LoopConnections
 from .control.aio import JobControl
-from .requests import JOB_TIMEOUT_REASON, SEND_TIMEOUT_REASON, check_reachable
-from .rpc import Call, Calls
 from .sending.bulk import BulkSend
-from .sending.sender import JobSender
 from .sending.transactions import JobInserter
 
 
-@dataclass(slots=True)
-class _LoopState:
-    """The connected parts of a client in one event loop. Each is created on its first use."""
-
-    calls: Calls | None = None
-    sender: JobSender[LoopRequests] | None = None
-    jobs: LoopRequests | None = None
-    """For job requests. A server does not read from a blocked sender's connection."""
-
-
-class JobClient(JobControl):
+class JobClient(BaseJobClient, JobControl):
     """An asyncio client that calls a worker's handlers or sends them messages. Tasks may share it.
 
     The client connects on its first use in each event loop, and reconnects by itself. Use it in
@@ -62,15 +43,8 @@ class JobClient(JobControl):
         raises: Iterable[type[Exception]] = (),
         **connection_options: Unpack[ConnectionOptions],
     ) -> None:
-        check_names(self, JobClient.__init__, connection_options)
-        self.url = url
-        """The broker to connect to. A test can replace it while the client is not connected."""
-        self._pinned_url = PinnedUrl()
-        self._options = connection_options
-        self._error_classes = {each.__name__: each for each in raises}
-        self._by_loop: dict[asyncio.AbstractEventLoop, _LoopState] = {}
-        self._latest_sender: JobSender[LoopRequests] | None = None
-        self._latest_sessions: Sessions | None = None
+        super().__init__(url, raises, connection_options)
+        self._by_loop: dict[asyncio.AbstractEventLoop, LoopConnections] = {}
 
     @overload
     async def call[T](
@@ -119,26 +93,10 @@ class JobClient(JobControl):
             ConnectionLost: The client was closed during the call.
             NotSupported: The queue would ignore `priority`.
         """
-        check_timeout(timeout)
-        model = model_of(result_type)
-        options = {
-            "headers": headers, "serializer": serializer, "priority": checked_priority(priority),
-            "compression": compression_for(body, headers, compression),
-        }  # fmt: skip
-        call = Call(queue, to_plain(body, serializer), options, timeout)
-        state = self._state()
-        if state.calls is None or state.calls.error is not None:
-            state.calls = Calls(self._sessions())
-        reply = await state.calls.perform(call)
-        if EXCEPTION_TYPE not in reply.headers:
-            return decode(reply, model)
-        name, text = reply.headers[EXCEPTION_TYPE], reply.headers.get(EXCEPTION_MESSAGE, "")
-        error = RemoteError(str(name), str(text))
-        bases = reply.headers.get(EXCEPTION_CLASSES)
-        for each in map(str, bases if isinstance(bases, list) else [name]):
-            if each in self._error_classes:
-                raise _rebuild(self._error_classes[each], error.message) from error
-        raise error
+        return await self._connections().call(
+            queue, body, timeout=timeout, headers=headers, serializer=serializer,
+            result_type=result_type, compression=compression, priority=priority,
+        )  # fmt: skip
 
     async def send(  # noqa: PLR0913 -- the options are keyword-only
         self,
@@ -262,77 +220,41 @@ class JobClient(JobControl):
     def _publisher(
         self, outgoing: OutgoingJob, transaction: object
     ) -> Callable[[list[JobMessage]], Awaitable[None]]:
-        sender = self._sender()
+        sender = self._connections().sender()
         if transaction is None:
             return partial(sender.send, outgoing)
 
         def send(messages: list[JobMessage]) -> Awaitable[None]:
             # The client may be closed by then. The task runs in the context of this call.
-            return asyncio.create_task(self._sender().send(outgoing, messages))
+            return asyncio.create_task(self._connections().sender().send(outgoing, messages))
 
         return JobInserter(
             transaction, True, outgoing, declared=sender.declared, declare=sender.declare_target,
             send=send, url=sender.requests.current_url,
         ).publish  # fmt: skip
 
-    def _sender(self) -> JobSender[LoopRequests]:
-        state = self._state()
-        if state.sender is None or state.sender.requests.closed.is_set():
-            state.sender = self._latest_sender = JobSender(
-                LoopRequests(self._sessions(), SEND_TIMEOUT_REASON)
-            )
-        return state.sender
-
-    async def _send(self, outgoing: OutgoingJob, messages: list[JobMessage]) -> None:
-        await self._sender().send(outgoing, messages)
-
-    def _is_locked_by_caller(self) -> bool:
-        return self._latest_sessions is not None and self._latest_sessions.is_locked_by_caller
-
-    def _job_requests(self) -> LoopRequests:
-        state = self._state()
-        if state.jobs is None or state.jobs.closed.is_set():
-            state.jobs = LoopRequests(self._sessions(), JOB_TIMEOUT_REASON)
-        return state.jobs
-
-    def _sessions(self) -> Sessions:
-        sessions = Sessions(self._pinned_url.resolve(self.url), self._options)
-        self._latest_sessions = sessions
-        check_reachable(sessions.first_url)
-        return sessions
-
-    def _state(self) -> _LoopState:
-        for loop in list(self._by_loop):
-            if loop.is_closed():
-                self._by_loop.pop(loop, None)
-        return self._by_loop.setdefault(asyncio.get_running_loop(), _LoopState())
+    def _connections(self) -> LoopConnections:
+        for each in list(self._by_loop):
+            if each.is_closed():
+                self._by_loop.pop(each, None)
+        if (loop := asyncio.get_running_loop()) not in self._by_loop:
+            self._by_loop[loop] = LoopConnections(self._pin_url, self._options, self._raises)
+        return self._by_loop[loop]
 
     async def close(self) -> None:
         """Fail this event loop's pending calls and sends, delete its reply queue and disconnect.
 
         The client reconnects if it is used again.
         """
-        state = self._state()
+        connections = self._connections()
         del self._by_loop[asyncio.get_running_loop()]
         if not self._by_loop:
-            self._pinned_url.release()
-        parts = state.calls, state.sender and state.sender.requests, state.jobs
-        await asyncio.gather(*(part.close() for part in parts if part))
+            self._unpin_url()
+        await connections.close()
 
     async def __aenter__(self) -> Self:
-        self._pinned_url.resolve(self.url)
+        self._pin_url()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-def _rebuild(kind: type[Exception], text: str) -> Exception:
-    """Create an exception with the remote text, whatever arguments its constructor expects."""
-    try:
-        error = kind(text)
-    except Exception:  # noqa: BLE001 -- the application's constructor
-        error = kind.__new__(kind)
-    if len(error.args) < 2:  # the constructor may have formatted the text again
-        error.args = (text,)
-    return error

@@ -1,7 +1,7 @@
 """The client for blocking programs.
 
-It runs the asyncio client's coroutines. For a broker on this machine, sends and job requests run in
-the caller's thread. All else runs in the event loop of a background thread.
+It runs the same coroutines as the asyncio client. For a broker on this machine, sends and job
+requests run in the caller's thread. All else runs in the event loop of a background thread.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, Unpack, overload
 
 from minibroker.common import threads
 from minibroker.jobs.requests import Unique
@@ -18,27 +18,25 @@ from minibroker.jobs.requests import Unique
 from ...queue import Queue
 from ...transport import steps
 from ..messages.outgoing import JobId, JobMessage, OutgoingJob
-from ..sessions.destination import ConnectionOptions, Url, check_names, needs_loop
+from ..sessions.destination import ConnectionOptions, Url, needs_loop
 from .arguments import CallOptions, prepare_send
-from .base import PinnedUrl
-from .connections.caller import is_inside_operation
-from .connections.caller_client import CallerClient
-from .control.aio import JobControl
+from .base import BaseJobClient
+from .connections.base import Connections
+from .connections.caller import CallerConnections, is_inside_operation
 from .control.blocking import BlockingJobControl
 from .sending.bulk import BulkSend
 from .sending.sender import JobSender
 
 if TYPE_CHECKING:
     from ...backends.postgresql.transactions import Target
-    from .aio import JobClient as AsyncJobClient
-    from .loop_client import LoopClient
+    from .connections.loop import BackgroundLoop
 
 
 class _Run(Protocol):
     def __call__[T](self, coroutine: Coroutine[Any, Any, T], /) -> T: ...
 
 
-class JobClient(BlockingJobControl):
+class JobClient(BaseJobClient, BlockingJobControl):
     """A client that calls a worker's handlers or sends them messages. Threads may share it.
 
     The client connects on its first use in each process, and reconnects by itself. Use it in a
@@ -60,15 +58,11 @@ class JobClient(BlockingJobControl):
         raises: Iterable[type[Exception]] = (),
         **connection_options: Unpack[ConnectionOptions],
     ) -> None:
-        check_names(self, JobClient.__init__, connection_options)
-        self.url = url
-        """The broker to connect to. A test can replace it while the client is not connected."""
-        self._pinned_url = PinnedUrl()
-        self._raises, self._options = tuple(raises), connection_options
-        self._loops = ByProcess["LoopClient"]()
-        self._callers = ByProcess[CallerClient]()
+        super().__init__(url, raises, connection_options)
+        self._loops = ByProcess["BackgroundLoop"]()
+        self._callers = ByProcess[CallerConnections]()
         self._needs_loop = False
-        """Whether the URL and the options are known to rule out a `CallerClient`."""
+        """Whether the URL and the options are known to rule out `CallerConnections`."""
 
     @overload
     def call[T](
@@ -117,8 +111,8 @@ class JobClient(BlockingJobControl):
             ConnectionLost: The client was closed during the call.
             NotSupported: The queue would ignore `priority`.
         """
-        loop = self._loop_client()
-        return loop.run(loop.client.call(
+        loop = self._background_loop()
+        return loop.run(loop.connections.call(
             queue, body, timeout=timeout, headers=headers, serializer=serializer,
             result_type=result_type, compression=compression, priority=priority,
         ))  # fmt: skip
@@ -183,8 +177,8 @@ class JobClient(BlockingJobControl):
         )  # fmt: skip
         message = outgoing.encode(body, message_id)
         if transaction is None:
-            run, client = self._client(outgoing.timeout)
-            run(client._send(outgoing, [message]))
+            run, connections = self._connections(outgoing.timeout)
+            run(connections.send(outgoing, [message]))
         else:
             self._publisher(outgoing, transaction)([message])
         return message.message_id
@@ -250,14 +244,14 @@ class JobClient(BlockingJobControl):
         self, outgoing: OutgoingJob, transaction: object
     ) -> Callable[[list[JobMessage]], None]:
         """Return a function that sends a batch from the calling thread."""
-        run, client = self._client(outgoing.timeout)
+        run, connections = self._connections(outgoing.timeout)
         if transaction is None:
-            return lambda batch: run(client._send(outgoing, batch))
+            return lambda batch: run(connections.send(outgoing, batch))
 
         from .sending.transactions import JobInserter  # noqa: PLC0415 -- loads asyncio
 
         async def get_sender() -> JobSender[Any]:
-            return client._sender()
+            return connections.sender()
 
         async def declare(outgoing: OutgoingJob) -> Target | None:
             return run(sender.declare_target(outgoing))
@@ -265,53 +259,59 @@ class JobClient(BlockingJobControl):
         def send_later(batch: list[JobMessage]) -> None:
             self._publisher(outgoing, None)(batch)  # the client may be closed by then
 
-        sender = client._latest_sender or run(get_sender())
+        sender = connections.latest_sender or run(get_sender())
         inserter = JobInserter(
             transaction, False, outgoing, declared=sender.declared, declare=declare,
             send=send_later, url=sender.requests.current_url,
         )  # fmt: skip
         return lambda batch: steps.run(inserter.publish(batch))
 
-    def _run[T](self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
-        run, client = self._client()
-        return run(operation(client))
+    def _run[T, **P](
+        self,
+        operation: Callable[Concatenate[Connections, P], Coroutine[Any, Any, T]],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
+        run, connections = self._connections()
+        return run(operation(connections, *args, **kwargs))
 
-    def _client(self, seconds: float | None = None) -> tuple[_Run, CallerClient | AsyncJobClient]:
-        """Return the client for a send or a job request, and the function that runs its calls."""
+    def _connections(self, seconds: float | None = None) -> tuple[_Run, Connections]:
+        """Return the connections for a send or a job request, and the function that runs it."""
         if (caller := self._callers.current()) is None and not self._needs_loop:
-            url = self._pinned_url.resolve(self.url)
+            url = self._pin_url()
             self._needs_loop = needs_loop(url, self._options.get("transport_options"))
             if not self._needs_loop:
-                caller = self._callers.add(CallerClient(url, **self._options))
+                caller = self._callers.add(CallerConnections(url, **self._options))
         # A signal handler cannot read from a socket while it has interrupted a read.
         if caller is not None and not (caller.is_shared and is_inside_operation()):
             return steps.run, caller
-        loop = self._loop_client()
-        return partial(loop.run, seconds=seconds), loop.client
+        loop = self._background_loop()
+        return partial(loop.run, seconds=seconds), loop.connections
 
-    def _loop_client(self) -> LoopClient:
+    def _background_loop(self) -> BackgroundLoop:
         # In this thread, an interrupt could leak the import lock.
         return self._loops.current() or self._loops.add(
-            threads.call("minibroker-setup", self._new_loop_client)
+            threads.call("minibroker-setup", self._new_background_loop)
         )
 
-    def _new_loop_client(self) -> LoopClient:
-        from .loop_client import LoopClient  # noqa: PLC0415 -- loads asyncio
+    def _new_background_loop(self) -> BackgroundLoop:
+        from .connections import loop  # noqa: PLC0415 -- loads asyncio
 
-        return LoopClient(self._pinned_url.resolve(self.url), raises=self._raises, **self._options)
+        url = self._pin_url()  # a reference to this client would keep the loop running
+        return loop.BackgroundLoop(loop.LoopConnections(lambda: url, self._options, self._raises))
 
     def close(self) -> None:
         """Fail pending calls and sends, delete the reply queue and disconnect.
 
         The client reconnects if it is used again.
         """
-        self._pinned_url.release()
+        self._unpin_url()
         self._needs_loop = False
         self._loops.close()
         self._callers.close()
 
     def __enter__(self) -> Self:
-        self._pinned_url.resolve(self.url)
+        self._pin_url()
         return self
 
     def __exit__(self, *_: object) -> None:

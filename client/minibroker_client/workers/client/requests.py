@@ -15,9 +15,6 @@ from ..dialects import Dialect
 from ..dialects.channels import Channels
 from ..handlers.failures import typical_of_stop
 
-JOB_TIMEOUT_REASON = "the broker is unresponsive or busy"
-SEND_TIMEOUT_REASON = "the broker is unresponsive or blocks publishers"
-
 
 class RequestSession(Protocol):
     """One connection, on which an operation makes an attempt."""

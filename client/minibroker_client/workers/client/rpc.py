@@ -1,29 +1,34 @@
-"""The pending calls of a job client, and their reply queue."""
+"""The pending calls of a job client, their reply queue, and their replies."""
 
 from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import uuid4
 
+from minibroker.jobs.headers import EXCEPTION_CLASSES, EXCEPTION_MESSAGE, EXCEPTION_TYPE
 from minibroker.jobs.names import REPLY_QUEUE_PREFIX
 
 from ...aio.async_channel import CONNECTION_ERRORS
 from ...aio.async_message import IncomingMessage
-from ...exceptions import MessageNacked, MessageReturned, NotFound
+from ...exceptions import MessageNacked, MessageReturned, NotFound, RemoteError
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...network.protocol.shell import because_blocked
 from ...transport.steps import TRANSPORT_ERRORS
 from ..common import GRACE
 from ..handlers.failures import typical_of_stop
+from ..messages.bodies import decode
+from ..messages.models import Model
 from ..sessions.session import Session, Sessions
 from ..sessions.subscriptions import Consumers, Subscription
 from .requests import closed_error
 from .sending.priorities import check_priorities
 
+type ErrorsByName = Mapping[str, type[Exception]]
 REPLY_PREFETCH = 100
 
 
@@ -211,3 +216,27 @@ class Calls:
 
 def _new_reply_queue_name() -> str:
     return REPLY_QUEUE_PREFIX + uuid4().hex
+
+
+def result_of_reply(reply: IncomingMessage, model: Model | None, raises: ErrorsByName) -> Any:
+    """Decode a reply, or raise its error, as a class from `raises` if one has its name."""
+    if EXCEPTION_TYPE not in reply.headers:
+        return decode(reply, model)
+    name, text = reply.headers[EXCEPTION_TYPE], reply.headers.get(EXCEPTION_MESSAGE, "")
+    error = RemoteError(str(name), str(text))
+    bases = reply.headers.get(EXCEPTION_CLASSES)
+    for each in map(str, bases if isinstance(bases, list) else [name]):
+        if each in raises:
+            raise _rebuild(raises[each], error.message) from error
+    raise error
+
+
+def _rebuild(kind: type[Exception], text: str) -> Exception:
+    """Create an exception with the remote text, whatever arguments its constructor expects."""
+    try:
+        error = kind(text)
+    except Exception:  # noqa: BLE001 -- the application's constructor
+        error = kind.__new__(kind)
+    if len(error.args) < 2:  # the constructor may have formatted the text again
+        error.args = (text,)
+    return error

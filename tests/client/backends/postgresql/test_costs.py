@@ -9,7 +9,7 @@ import pytest
 from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import PostgresDriver, readiness
 from minibroker_client.backends.postgresql.database import Database
-from minibroker_client.workers.client.control import aio as job_control
+from minibroker_client.workers.client.control import operations
 
 from ....support.servers.postgresql import PostgresServer
 from ....support.waiting import TIMEOUT, wait_until
@@ -77,7 +77,7 @@ def test_a_backlog_adds_no_work_whatever_the_statistics(
 def test_later_pages_of_jobs_read_only_their_own_rows(
     driver, url, statements, monkeypatch, statistics, delay
 ):
-    monkeypatch.setattr(job_control, "MAX_PAGE_SIZE", 400)
+    monkeypatch.setattr(operations, "MAX_PAGE_SIZE", 400)
     driver.run("ALTER TABLE {schema}.messages SET (autovacuum_enabled = off)")
     driver.run(FILL.replace("now()", "clock_timestamp()"), 50_000, delay)
     if statistics == "current":

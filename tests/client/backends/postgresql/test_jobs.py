@@ -6,7 +6,7 @@ from minibroker_client import JobClient, Queue, Worker
 from minibroker_client.backends.postgresql import job_statements, jobs
 from minibroker_client.exceptions import PreconditionFailed
 from minibroker_client.settings.sqs_arguments import DELAY_HEADER
-from minibroker_client.workers.client.control import aio as job_control
+from minibroker_client.workers.client.control import operations
 
 from ....support.waiting import wait_until
 from .admin import run
@@ -105,8 +105,8 @@ def test_jobs_whose_delay_or_lease_has_ended_are_ready_unless_they_have_expired(
 @pytest.mark.parametrize("size", [1, 4])
 def test_pages_list_each_job_once(client, channel, address, monkeypatch, limit, size):
     if limit == "count":
-        monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", size)
-        monkeypatch.setattr(job_control, "MAX_PAGE_SIZE", size)
+        monkeypatch.setattr(operations, "FIRST_PAGE_SIZE", size)
+        monkeypatch.setattr(operations, "MAX_PAGE_SIZE", size)
     else:
         monkeypatch.setattr(job_statements, "MAX_PAGE_BYTES", 150 * size)
     queue = Queue("jobs", max_priority=2)
@@ -125,7 +125,7 @@ def test_pages_list_each_job_once(client, channel, address, monkeypatch, limit, 
 
 
 def test_loop_over_failed_jobs_retries_each_once(client, channel, monkeypatch):
-    monkeypatch.setattr(job_control, "FIRST_PAGE_SIZE", 2)
+    monkeypatch.setattr(operations, "FIRST_PAGE_SIZE", 2)
     client.send("jobs", "first")
     client.send_many("jobs.dead", list("aabc"), message_id=str)
     for job in client.jobs("jobs", "failed"):

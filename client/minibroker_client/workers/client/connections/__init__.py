@@ -1,1 +1,5 @@
-"""A job client's connections: in an event `loop`, or in the thread of the `caller`."""
+"""A job client's connections.
+
+`base` has the interface. `loop` implements it in an event loop, and `caller` in the caller's
+thread, on `blocking_sessions`.
+"""

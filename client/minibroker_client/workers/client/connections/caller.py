@@ -6,12 +6,16 @@ just the wait for them.
 
 from __future__ import annotations
 
+import _thread
+import os
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
+from weakref import finalize
 
 from minibroker.common import exits, threads
 from minibroker.common.green import new_queue
@@ -19,18 +23,72 @@ from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 
 from ....lifecycle.reconnect import TEMPORARY_ERRORS, Connector, reconnect
+from ....serialization import prepare_accept_content
+from ....settings.entry_points import WORKER
 from ....settings.parameters import Parameters
 from ....settings.records import Settings
 from ....transport import steps
 from ....transport.deadlines import current_deadline
 from ...dialects.channels import MAX_POOLED_CHANNELS
-from ...sessions.destination import new_outage
-from ..requests import Attempt, Requests, closed_error, timeout_error
+from ...sessions.destination import Url, new_outage
+from ..requests import Attempt, Requests, check_reachable, closed_error, timeout_error
+from ..sending.sender import JobSender
+from .base import JOB_TIMEOUT_REASON, SEND_TIMEOUT_REASON, Connections
 from .blocking_sessions import CallerSession, open_session, time_left
 
 _is_inside: ContextVar[bool] = ContextVar("is_inside_job_operation", default=False)
 is_inside_operation = _is_inside.get
 """Returns whether the caller, such as a signal handler, has interrupted an operation."""
+
+
+class CallerConnections(Connections):
+    """A blocking client's connections to a broker on this machine, in one process."""
+
+    def __init__(self, url: Url, accept: Iterable[str] | None = None, **arguments: Any) -> None:
+        (place,), options, settings = WORKER.resolve(url, **arguments)
+        check_reachable(place)
+        self.is_shared, self.is_closed = place.is_shared_directory, False
+        connection = partial(
+            CallerRequests, place, options, settings, prepare_accept_content(accept)
+        )
+        self._sends, self._jobs = connection(SEND_TIMEOUT_REASON), connection(JOB_TIMEOUT_REASON)
+        self._sender = self.latest_sender = JobSender(self._sends)
+        self._close = partial(_close_all, os.getpid(), self._sends, self._jobs)
+        # A finalizer can run while its thread holds any lock.
+        self._finalizer = finalize(self, _in_new_thread, self._close)
+        self._finalizer.atexit = False
+
+    def sender(self) -> JobSender[CallerRequests]:
+        """Return the sender, which connects on its first use."""
+        return self._sender
+
+    def job_requests(self) -> CallerRequests:
+        """Return the connection for job requests, which connects on its first use."""
+        return self._jobs
+
+    def close(self) -> None:
+        """Fail the pending operations, and disconnect. An interrupt ends only the wait for that."""
+        self.is_closed = True
+        if (
+            is_inside_operation()
+            or self._sends.is_locked_by_caller
+            or self._jobs.is_locked_by_caller
+        ):
+            _in_new_thread(self._close)  # it disconnects after this thread has continued
+        else:
+            threads.call("minibroker-close", self._close)
+        self._finalizer.detach()
+
+
+def _close_all(process: int, *connections: CallerRequests) -> None:
+    if process == os.getpid():
+        for each in connections:
+            each.close()
+
+
+def _in_new_thread(close: partial[None]) -> None:
+    with suppress(PythonFinalizationError):  # the exit closes all connections
+        _thread.start_new_thread(close, ())
 
 
 class _Expired(Exception):

@@ -1,1 +1,1 @@
-"""Listing, counting, cancelling, retrying and deleting a queue's jobs."""
+"""Listing and changing a queue's jobs. The methods in `aio` and `blocking` run `operations`."""

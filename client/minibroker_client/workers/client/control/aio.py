@@ -3,30 +3,23 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Iterable
-from contextlib import suppress
-from dataclasses import replace
-from typing import Any
+from collections.abc import AsyncIterator
 
-from minibroker.jobs.requests import STATES, WAITING, JobRequest, JobState, Operation, parse_states
+from minibroker.jobs.requests import JobState
 
-from ....exceptions import ConnectionLost, ResourceLocked
 from ....queue import Queue
-from ...messages.outgoing import JobId, to_id
-from ..arguments import check_timeout, name_of
-from ..requests import Requests, RequestSession
+from ...messages.outgoing import JobId
+from ..connections.base import Connections
 from .job_info import DelayedJob, JobInfo
-
-type States = JobState | Iterable[JobState] | None
-FIRST_PAGE_SIZE, MAX_PAGE_SIZE = 100, 4000
+from .operations import JobPages, States, change_job, count_jobs, find_job, purge_jobs
 
 
 class JobControl:
     """The part of `aio.JobClient` that sends job requests."""
 
     @abstractmethod
-    def _job_requests(self) -> Requests:
-        """Return the connection for job requests."""
+    def _connections(self) -> Connections:
+        """Return the client's connections in the running event loop."""
 
     async def jobs(
         self,
@@ -51,7 +44,7 @@ class JobControl:
         """
         pages = JobPages(JobInfo, queue, state, timeout)
         while pages.has_more:
-            for job in await pages.fetch(self._job_requests()):
+            for job in await pages.fetch(self._connections()):
                 yield job
 
     async def job(
@@ -76,8 +69,7 @@ class JobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ValueError: The ID is empty.
         """
-        pages = JobPages(JobInfo, queue, None, timeout, _checked_id(message_id))
-        return next(iter(await pages.fetch(self._job_requests())), None)
+        return await find_job(self._connections(), queue, message_id, timeout)
 
     async def delayed_jobs(
         self,
@@ -100,7 +92,7 @@ class JobControl:
         """
         pages = JobPages(DelayedJob, queue, "delayed", timeout)
         while pages.has_more:
-            for job in await pages.fetch(self._job_requests()):
+            for job in await pages.fetch(self._connections()):
                 yield job
 
     async def job_counts(
@@ -121,7 +113,7 @@ class JobControl:
             NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        return JobCounts(await self._perform(JobRequest("count", name_of(queue)), timeout))
+        return await count_jobs(self._connections(), queue, timeout)
 
     async def cancel(
         self,
@@ -155,7 +147,7 @@ class JobControl:
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
         """
-        return await self._change_job("cancel", queue, message_id, timeout)
+        return await change_job(self._connections(), "cancel", queue, message_id, timeout)
 
     async def retry(
         self,
@@ -184,7 +176,7 @@ class JobControl:
                 letter. The job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
         """
-        return await self._change_job("retry", queue, message_id, timeout)
+        return await change_job(self._connections(), "retry", queue, message_id, timeout)
 
     async def discard(
         self,
@@ -208,7 +200,7 @@ class JobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
-        return await self._change_job("discard", queue, message_id, timeout)
+        return await change_job(self._connections(), "discard", queue, message_id, timeout)
 
     async def purge(
         self,
@@ -236,80 +228,4 @@ class JobControl:
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
-        request = JobRequest("purge", name_of(queue), states=parse_states(state, WAITING))
-        return int(await self._perform(request, timeout))
-
-    async def _change_job(
-        self, operation: Operation, queue: str | Queue, message_id: JobId, seconds: float | None
-    ) -> bool:
-        # Deleting the wrong job cannot be undone.
-        job = "" if (operation, message_id) == ("retry", "") else _checked_id(message_id)
-        return bool(await self._perform(JobRequest(operation, name_of(queue), job), seconds))
-
-    async def _perform(self, request: JobRequest, seconds: float | None) -> Any:
-        """Send a request, again after each connection error, for at most `seconds`."""
-        check_timeout(seconds)
-        attempts = 0
-
-        async def attempt(session: RequestSession) -> Any:
-            nonlocal attempts
-            attempts += 1
-            try:
-                return await session.dialect.job_requests().perform(request)
-            except ResourceLocked:
-                attempts -= 1  # it has changed nothing
-                raise
-
-        jobs = f"job {request.message_id!r}" if request.message_id else "the jobs"
-        subject = f"the request to {request.operation} {jobs} in queue {request.queue!r}"
-        result = await self._job_requests().perform(
-            attempt, seconds, f"{subject} was not confirmed", needs_id_lock=True
-        )
-        if attempts > 1 and not result:
-            raise ConnectionLost(f"{subject} was interrupted, and may have succeeded")
-        return result
-
-
-def _checked_id(message_id: object) -> str:
-    with suppress(TypeError):
-        if text := to_id(message_id):
-            return text
-    raise ValueError(f"message_id must be the ID that send returned, got {message_id!r}")
-
-
-class JobCounts(dict[JobState, int]):
-    """The counts by state. A sender may ask for `"done"` before any worker has started."""
-
-    def __missing__(self, state: JobState) -> int:
-        if state != "done":
-            raise KeyError(state)
-        return 0
-
-
-class JobPages[J: JobInfo]:
-    """The progress of one listing. Later pages are larger, to save requests."""
-
-    def __init__(
-        self,
-        kind: type[J],
-        queue: str | Queue,
-        state: States,
-        seconds: float | None,
-        message_id: str = "",
-    ) -> None:
-        check_timeout(seconds)
-        self.has_more, self._kind, self._seconds = True, kind, seconds
-        states = parse_states(state, STATES)
-        self._request = JobRequest("list", name_of(queue), message_id, states, FIRST_PAGE_SIZE)
-
-    async def fetch(self, requests: Requests) -> list[J]:
-        """Return the next page."""
-        failure = f"the jobs of queue {self._request.queue!r} were not listed"
-        return await requests.perform(self._attempt, self._seconds, failure)
-
-    async def _attempt(self, session: RequestSession) -> list[J]:
-        request = self._request
-        jobs, after = await session.dialect.job_requests().perform(request)
-        self.has_more = after is not None
-        self._request = replace(request, count=min(4 * request.count, MAX_PAGE_SIZE), after=after)
-        return [self._kind(request.queue, each, session.accept) for each in jobs]
+        return await purge_jobs(self._connections(), queue, state, timeout)

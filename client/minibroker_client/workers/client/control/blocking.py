@@ -5,22 +5,28 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, Concatenate
 
 from minibroker.jobs.requests import JobState
 
 from ....queue import Queue
 from ...messages.outgoing import JobId
-from .aio import JobControl, JobPages, States
+from ..connections.base import Connections
 from .job_info import DelayedJob, JobInfo
+from .operations import JobPages, States, change_job, count_jobs, find_job, purge_jobs
 
 
 class BlockingJobControl:
     """The part of `JobClient` that sends job requests."""
 
     @abstractmethod
-    def _run[T](self, operation: Callable[[JobControl], Coroutine[Any, Any, T]]) -> T:
-        """Run an operation of the asyncio client, and wait for its result."""
+    def _run[T, **P](
+        self,
+        operation: Callable[Concatenate[Connections, P], Coroutine[Any, Any, T]],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
+        """Run an operation on the client's connections, and wait for its result."""
 
     def jobs(
         self, queue: str | Queue, state: States = None, *, timeout: float | None = 30
@@ -59,7 +65,7 @@ class BlockingJobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ValueError: The ID is empty.
         """
-        return self._run(lambda client: client.job(queue, message_id, timeout=timeout))
+        return self._run(find_job, queue, message_id, timeout)
 
     def delayed_jobs(
         self, queue: str | Queue, *, timeout: float | None = 30
@@ -92,7 +98,7 @@ class BlockingJobControl:
             NotSupported: The URL leads to neither a compatible MiniBroker nor PostgreSQL.
             AccessRefused: The user lacks the read permission for the queue.
         """
-        return self._run(lambda client: client.job_counts(queue, timeout=timeout))
+        return self._run(count_jobs, queue, timeout)
 
     def cancel(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Remove a job that is delayed, ready in its queue, or waiting for a retry.
@@ -120,7 +126,7 @@ class BlockingJobControl:
             TimeoutError: The timeout expired first. The job may still be removed.
             ConnectionLost: The call was interrupted. The job may have been removed.
         """
-        return self._run(lambda client: client.cancel(queue, message_id, timeout=timeout))
+        return self._run(change_job, "cancel", queue, message_id, timeout)
 
     def retry(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Return a failed job to the end of its queue, where it gets all of its retries again.
@@ -143,7 +149,7 @@ class BlockingJobControl:
                 letter. The job remains failed.
             ConnectionLost: The call was interrupted. The job may have been retried.
         """
-        return self._run(lambda client: client.retry(queue, message_id, timeout=timeout))
+        return self._run(change_job, "retry", queue, message_id, timeout)
 
     def discard(self, queue: str | Queue, message_id: JobId, *, timeout: float | None = 30) -> bool:
         """Delete a failed job. If several have this ID, the oldest one is deleted.
@@ -161,7 +167,7 @@ class BlockingJobControl:
             AccessRefused: The user may not read the queue and `QUEUE.dead`.
             ConnectionLost: The call was interrupted. The job may have been deleted.
         """
-        return self._run(lambda client: client.discard(queue, message_id, timeout=timeout))
+        return self._run(change_job, "discard", queue, message_id, timeout)
 
     def purge(self, queue: str | Queue, state: States = None, *, timeout: float | None = 30) -> int:
         """Delete all of a queue's waiting jobs: the delayed, ready and retrying ones.
@@ -183,14 +189,11 @@ class BlockingJobControl:
             AccessRefused: The user may not read the queue, or `QUEUE.dead` for failed jobs.
             ConnectionLost: The call was interrupted. The jobs may have been deleted.
         """
-        return self._run(lambda client: client.purge(queue, state, timeout=timeout))
+        return self._run(purge_jobs, queue, state, timeout)
 
     def _iterate[J: JobInfo](self, pages: JobPages[J]) -> Iterator[J]:
-        async def next_page(client: JobControl) -> list[J]:
-            return await pages.fetch(client._job_requests())
-
         def later_jobs() -> Iterator[J]:
             while pages.has_more:
-                yield from self._run(next_page)
+                yield from self._run(pages.fetch)
 
-        return chain(self._run(next_page), later_jobs())  # the call raises, not the first `next`
+        return chain(self._run(pages.fetch), later_jobs())  # the call raises, not the first `next`
