@@ -16,7 +16,7 @@ from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.frames import Piece
 from ...wire.amqp.reading import DIRECT_READ_SIZE, LATER, STOP, FrameReader, describe_frame
-from ...wire.amqp.spec import BasicAck, MethodRecord
+from ...wire.amqp.spec import BasicAck, ChannelFlowOk, MethodRecord
 from ...wire.large_bodies import LargeBody
 from ..protocol import CLOSED, CLOSING, GREETING, OPEN, PROTOCOL_HEADER_SIZE
 from .deliveries import DeliveryEncoder
@@ -33,10 +33,12 @@ from .publishing import (
 
 ACK = 60 << 16 | 80
 ACK_SIZE = 13
+FLOW_OK = 20 << 16 | 21
 PUBLISH_IDS = b"\x00\x3c\x00\x28"
 _read_ids = struct.Struct(">HH").unpack_from
 _read_head = struct.Struct(">II").unpack_from
 _read_ack = struct.Struct(">11sQBB").unpack_from
+_pack_flow_ok = struct.Struct(">BHII?B").pack
 _pack_ack = struct.Struct(">BHIIQ?B").pack
 
 
@@ -210,10 +212,12 @@ class AMQPConnection(MethodConnection):
             self.publish_after(channel, pending)
 
     def send(self, number: int, method: MethodRecord) -> None:
-        """Queue a method for sending. A publisher confirm bypasses the generic encoder."""
+        """Queue a method for sending. Confirms and receipts bypass the generic encoder."""
         if type(method) is BasicAck:
             tag, multiple = method.delivery_tag, method.multiple
             self.write(_pack_ack(METHOD, number, ACK_SIZE, ACK, tag, multiple, FRAME_END))
+        elif type(method) is ChannelFlowOk:
+            self.write(_pack_flow_ok(METHOD, number, 5, FLOW_OK, method.active, FRAME_END))
         else:
             super().send(number, method)
 
