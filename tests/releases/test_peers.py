@@ -17,23 +17,50 @@ pytestmark = pytest.mark.integration
 
 WORKS = None
 OLD_BROKER, OLD_CLIENT = "the broker runs an older release", "this client runs an older release"
+SEE_THE_LOG = "the server's response is not the native protocol"
 JOBS = "import minibroker_client as m\nwith m.JobClient('{%s}') as client: client.%s"
+ASYNCIO = """import asyncio; from minibroker_client import aio
+async def main(): await (await aio.connect('{native}')).close()
+asyncio.run(main())
+"""
+ROUND_TRIP = """import minibroker_client as m
+with m.Connection('{%s}') as connection, connection.SimpleQueue('bodies') as queue:
+    for body in b'small', bytes(range(256)) * 9000:
+        queue.put(body)
+        assert (message := queue.get(timeout=10)).body == body
+        message.ack()
+"""
+WORKER = """import minibroker_client as m
+worker, calls = m.Worker('{%s}'), []
+@worker.handler('work', retries=1, backoff=0.01, %s)
+def handle(body):
+    calls.append(body)
+    assert len(calls) > 1
+    worker.stop()
+with m.JobClient('{amqp}') as client: client.send('work', 1, delay=0.01)
+worker.run()
+"""
 KOMBU = "import kombu, minibroker.kombu; kombu.Connection('minibroker+{data}').connect()"
 CASES = [
     # the client, then its outcome with the released broker, and the released client's outcome
-    (JOBS % ("native", "send('jobs', 1, delay=60)"), WORKS, WORKS),
+    (ROUND_TRIP % "amqp", WORKS, WORKS),
+    (WORKER % ("amqp", ""), WORKS, WORKS),
+    (WORKER % ("amqp", "keep=60"), OLD_BROKER, OLD_CLIENT),
     (JOBS % ("amqp", "send('jobs', 1)"), WORKS, WORKS),
-    (JOBS % ("amqp", "job_counts('jobs')"), OLD_BROKER, WORKS),
-    (JOBS % ("native", "jobs('jobs').__next__()"), OLD_BROKER, WORKS),
-    (JOBS % ("native", "delayed_jobs('jobs').__next__()"), OLD_BROKER, OLD_CLIENT),
+    (JOBS % ("amqp", "send('jobs', 1, message_id='a', unique='waiting')"), OLD_BROKER, OLD_CLIENT),
+    (JOBS % ("amqp", "job_counts('jobs')"), OLD_BROKER, OLD_CLIENT),
     (JOBS % ("amqp", "cancel('jobs', 'id')"), OLD_BROKER, OLD_CLIENT),
+    (ROUND_TRIP % "native", OLD_BROKER, SEE_THE_LOG),
+    (ASYNCIO, OLD_BROKER, SEE_THE_LOG),
+    (WORKER % ("native", ""), OLD_BROKER, SEE_THE_LOG),
+    (JOBS % ("native", "send('jobs', 1)"), OLD_BROKER, SEE_THE_LOG),
     (JOBS.replace("{%s}", "{data}?shared=true") % "send('jobs', 1)", OLD_BROKER, OLD_CLIENT),
     (KOMBU, OLD_BROKER, OLD_CLIENT),
     ("minibroker status --url {http}", WORKS, WORKS),
     ("minibroker publish jobs 1 --url {http}", WORKS, WORKS),
-    ("minibroker tail --url {http} --json --no-follow", OLD_BROKER, WORKS),
-    ("minibroker peek jobs --query 1 --url {http}", OLD_BROKER, WORKS),
-    ("minibroker jobs jobs --url {http}", OLD_BROKER, WORKS),
+    ("minibroker tail --url {http} --json --no-follow", OLD_BROKER, OLD_CLIENT),
+    ("minibroker peek jobs --query 1 --url {http}", OLD_BROKER, OLD_CLIENT),
+    ("minibroker jobs jobs --url {http}", OLD_BROKER, OLD_CLIENT),
     ("minibroker queues --url {data}", OLD_BROKER, OLD_CLIENT),
     ("minibroker queues", OLD_BROKER, OLD_CLIENT),
     ("minibroker backup {data} copy", WORKS, WORKS),
@@ -93,6 +120,7 @@ def test_released_clients_with_a_current_broker(shells):
     with project_broker(start=new, stop=old) as urls:
         for program, _, error in CASES:
             check(old, urls, program, error)
+        assert OLD_CLIENT in new("minibroker logs")[1]
 
 
 def test_the_advised_restart_upgrades_a_released_broker(shells):
