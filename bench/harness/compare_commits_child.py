@@ -14,6 +14,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from itertools import count, islice
+from math import ceil
 from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection, Queue, aio
@@ -86,7 +87,7 @@ def publishing(connection: Any) -> Work:
     return work
 
 
-def consuming(connection: Any) -> Work:
+def consuming(connection: Any, body: bytes = BODY) -> Work:
     """Return a workload that fills a queue with windowed confirms, then consumes and acks it."""
     queue = new_queue()(connection.channel())
     queue.declare()
@@ -107,12 +108,18 @@ def consuming(connection: Any) -> Work:
         nonlocal got
         got = 0
         for _ in range(number):
-            publish(BODY, delivery_mode=1)
+            publish(body, delivery_mode=1)
         fill.wait_for_confirms()
         while got < number:
             connection.drain_events(timeout=10)
 
     return work
+
+
+def large_bodies(connection: Any) -> Work:
+    """Return the `consuming` workload with 1 MiB bodies, each of which counts as 50 messages."""
+    work = consuming(connection, bytes(range(256)) * 4096)
+    return lambda number: work(ceil(number / 50))
 
 
 def simple(connection: Any, durable: bool = False) -> Work:
@@ -182,11 +189,13 @@ CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
     "minibroker, publish": ("minibroker://", {}, publishing),
     "minibroker, confirms in a window": ("minibroker://", WINDOW, publishing),
     "minibroker, publish, consume, ack": ("minibroker://", {}, consuming),
+    "minibroker, 1 MiB bodies": ("minibroker://", {}, large_bodies),
     "minibroker, SimpleQueue": ("minibroker://", {}, simple),
     "amqp, publish": ("amqp://", {}, publishing),
     "amqp, each confirmed": ("amqp://", CONFIRMS, publishing),
     "amqp, confirms in a window": ("amqp://", WINDOW, publishing),
     "amqp, publish, consume, ack": ("amqp://", {}, consuming),
+    "amqp, 1 MiB bodies": ("amqp://", {}, large_bodies),
     "amqp, SimpleQueue": ("amqp://", {}, simple),
 }
 """The cases by name: URL scheme, transport options and workload factory."""

@@ -1,4 +1,4 @@
-"""Compares the client over TCP (native protocol and AMQP) with the clients of other brokers.
+"""Compares the client over TCP (`minibroker://` and `amqp://`) with the clients of other brokers.
 
 "End to end" means that the publisher, the consumer and the broker are separate processes that share
 this machine's two cores, so the CPU cost of each one counts. These benchmarks send the messages of
@@ -49,7 +49,7 @@ def closing() -> Iterator[ExitStack]:
 
 
 def native(brokers: Brokers) -> str:
-    """Return MiniBroker's native-protocol URL."""
+    """Return the server's `minibroker://` URL."""
     url: str = brokers.minibroker().url
     return url.replace("amqp://", "minibroker://", 1)
 
