@@ -232,7 +232,7 @@ def test_many_messages_keep_their_order(broker: Broker, targets: Targets) -> Non
     assert targets.counts.confirmed == 2500
 
 
-def test_in_process_and_native_protocol_brokers_can_be_targets(broker: Broker) -> None:
+def test_in_process_brokers_and_minibroker_urls_can_be_targets(broker: Broker) -> None:
     with broker.listen(port=0) as server, Targets(server.native_url) as targets:
         targets.declare(topology(queue("q")))
         targets.publish(published("", "q"))

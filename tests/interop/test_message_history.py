@@ -116,7 +116,7 @@ def test_stomp(server, api):
     assert found["publisher"]["protocol"] == listed["protocol"] == "STOMP 1.2"
 
 
-def test_the_native_protocol(server, api):
+def test_a_minibroker_url(server, api):
     with Connection(server.url.replace("amqp://", "minibroker://")) as connection:
         channel = connection.channel()
         Producer(channel).publish("hello", routing_key="q")

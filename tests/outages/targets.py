@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["KINDS", "Target", "open_target"]
 
 KINDS = ["amqp", "minibroker", *THIRD_PARTY]
-"""The target kinds. The first two are MiniBroker, over AMQP and over its native protocol."""
+"""The target kinds. The first two are MiniBroker, on `amqp://` and on `minibroker://`."""
 
 
 class Target:
@@ -80,7 +80,7 @@ class Target:
 
 
 class NativeTarget(Target):
-    """MiniBroker over its native protocol."""
+    """MiniBroker on `minibroker://`."""
 
     def url(self, port: int) -> str:
         return super().url(port).replace("amqp:", "minibroker:")

@@ -7,13 +7,13 @@ size.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from minibroker.server import ServerSettings
 from minibroker.server.amqp import AMQPConnection
 from minibroker.server.sasl import Peer
 from minibroker.wire.amqp import encode_properties, spec
-from minibroker.wire.amqp.constants import METHOD, PROTOCOL_HEADER
+from minibroker.wire.amqp.constants import EXTENSIONS, METHOD, PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import content_frames, method_frame
 
 from ..support.raw_client import FRAME_MAX, FrameDecoder, Received
@@ -59,6 +59,7 @@ class Client:
         *,
         peer: Peer | None = None,
         capabilities: tuple[str, ...] = CAPABILITIES,
+        properties: Table | None = None,
     ) -> None:
         self.outlet = FakeSocketOwner()
         self.settings = settings or ServerSettings()
@@ -67,6 +68,8 @@ class Client:
         )
         self.frames = FrameDecoder()
         self.capabilities = capabilities
+        self.properties = properties or {}
+        """The client properties, apart from the capabilities."""
 
     # -- Bytes
 
@@ -119,7 +122,7 @@ class Client:
     def start_ok(self, properties: Table | None = None) -> spec.ConnectionStartOk:
         """Return the reply to `connection.start`."""
         if properties is None:
-            properties = {"capabilities": dict.fromkeys(self.capabilities, True)}
+            properties = {"capabilities": dict.fromkeys(self.capabilities, True), **self.properties}
         return spec.ConnectionStartOk(properties, "PLAIN", b"\x00guest\x00guest")
 
     def login(self) -> spec.ConnectionTune:
@@ -144,6 +147,11 @@ class Client:
         for channel in channels:
             self.ask(channel, spec.ChannelOpen(), spec.ChannelOpenOk)
         return self
+
+
+def extended_client(broker: Broker, **extensions: Any) -> Client:
+    """Return a client that selects the extensions of `minibroker://`, with the given fields."""
+    return Client(broker, properties={EXTENSIONS: extensions})
 
 
 def publish_frames(  # the fields of basic.publish and of its content

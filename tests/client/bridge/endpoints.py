@@ -151,7 +151,7 @@ class MqttEndpoint(Endpoint):
 
 
 def broker_endpoint(kind: str, server: Any) -> Endpoint:
-    """Return a queue on MiniBroker or RabbitMQ. A `minibroker` kind uses the native protocol."""
+    """Return a queue on MiniBroker or RabbitMQ. A `minibroker` kind uses `minibroker://`."""
     url = server.url.replace("amqp:", "minibroker:") if "minibroker" in kind else server.url
     return Endpoint(url, server, arguments={"x-queue-type": "quorum"} if "quorum" in kind else {})
 

@@ -34,6 +34,7 @@ from hypothesis.stateful import (
 from minibroker import Broker, ManualClock
 from minibroker.errors import ConnectionForced
 from minibroker.server import ServerSettings
+from minibroker.server.amqp import AMQPConnection
 from minibroker.server.sasl import Peer
 from minibroker_client import Connection
 from minibroker_client.exceptions import MessageReturned, NotFound
@@ -44,24 +45,22 @@ from minibroker_client.transport.steps import TRANSPORT_ERRORS, resolve, run
 
 from ...support.client_invariants import check_invariants
 from ...support.hanging import disable_watchdog
-from ..network.protocol.pair import PROTOCOLS
 from .clients import AsyncioClient, BlockingClient
 
 QUEUES = ("q", "other")
 NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
-WIRES = {"amqp": "amqp", "minibroker": "native"}
+WIRES = ("amqp", "minibroker")
 
 
 class Wire(asyncio.Transport):
     """A socket to a broker. In each loop iteration, one write or one reply reaches its end."""
 
-    def __init__(self, broker, scheme, client):
+    def __init__(self, broker, client):
         super().__init__({"socket": SimpleNamespace(family=None, fileno=lambda: -1)})
         self._loop, self._client = asyncio.get_running_loop(), client
         self._writes, self._reply, self._is_closing = deque(), b"", False
         self.is_busy = False
-        server_class = PROTOCOLS[WIRES[scheme]][1]
-        self._server = server_class(broker, ServerSettings(), Peer(loopback=True), self)
+        self._server = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), self)
         client.connection_made(self)
 
     def wake(self):
@@ -164,7 +163,7 @@ class Harness(RuleBasedStateMachine):
         self.stack.close()
 
     async def _create_connection(self, factory, *_, **__):
-        self.wires.append(Wire(self.broker, self.scheme, factory()))
+        self.wires.append(Wire(self.broker, factory()))
 
     def _cutting(self, method):
         """Wrap an in-process call, which never suspends, so that recovery can be cut before it."""

@@ -19,7 +19,7 @@ from minibroker_client.backends.sqs import messages as sqs
 from minibroker_client.exceptions import DecodeError, MiniBrokerClientError
 from minibroker_client.serialization import typed_json
 
-from ...client.network.protocol.pair import PROTOCOLS, Pair
+from ...client.network.protocol.pair import CONNECTION_TYPES, Pair
 from ..target import Target
 
 JSON_TOKENS = [
@@ -69,16 +69,16 @@ def idle_broker():
     return Broker(clock=ManualClock())
 
 
-def feed_replies(protocol, data):
-    pair = Pair(idle_broker(), protocol)
+def feed_replies(scheme, data):
+    pair = Pair(idle_broker(), scheme)
     pair.server.lost()
     pair.server = ScriptedServer(data)
     converse(pair)
 
 
-def recorded_replies(protocol):
+def recorded_replies(scheme):
     with Broker(clock=ManualClock()) as broker:
-        pair, parts = Pair(broker, protocol), []
+        pair, parts = Pair(broker, scheme), []
         take = pair.server.take
         pair.server.take = lambda: parts.append(b"".join(take())) or parts[-1:]
         converse(pair)
@@ -162,12 +162,12 @@ def compressed_seeds():
 TARGETS = [
     *(
         Target(
-            f"{protocol}_replies",
-            partial(feed_replies, protocol),
-            cache(partial(recorded_replies, protocol)),
+            f"{scheme}_replies",
+            partial(feed_replies, scheme),
+            cache(partial(recorded_replies, scheme)),
             (MiniBrokerClientError, TimeoutError),
         )
-        for protocol in PROTOCOLS
+        for scheme in CONNECTION_TYPES
     ),
     Target("kombu_envelope", feed_envelope, lambda: [ENVELOPE], (), JSON_TOKENS),
     Target("backend_fields", feed_fields, lambda: [FIELDS], (), [*JSON_TOKENS, b"\n", b"*="]),

@@ -109,7 +109,7 @@ def test_socket_is_known_when_a_connect_fault_fires(
     assert [socket_of(each) for each in (here.protocol.model, local)] == [here, None]
 
 
-def test_native_protocol_clients_use_faulty_sockets(broker: TestBroker, faults: Faults) -> None:
+def test_clients_on_minibroker_urls_use_faulty_sockets(broker: TestBroker, faults: Faults) -> None:
     with Client(broker.server.native_url) as connection:
         connection.connect()
         (model,) = broker.vhosts["/"].connections

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 
-from .pair import PROTOCOLS, Pair
+from .pair import Pair
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -15,14 +16,10 @@ if TYPE_CHECKING:
     from minibroker_client.network.protocol.channel import ProtocolChannel
 
 
-@pytest.fixture(params=PROTOCOLS)
-def connect(request: pytest.FixtureRequest, broker: Broker) -> Callable[..., Pair]:
-    """Return a factory for unopened client-server pairs, for each protocol."""
-
-    def make(**fields: Any) -> Pair:
-        return Pair(broker, request.param, **fields)
-
-    return make
+@pytest.fixture
+def connect(broker: Broker) -> Callable[..., Pair]:
+    """Return a factory for unopened client-server pairs."""
+    return partial(Pair, broker)
 
 
 @pytest.fixture

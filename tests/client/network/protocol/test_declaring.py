@@ -1,4 +1,4 @@
-"""Declarations in both protocols."""
+"""Declarations."""
 
 from __future__ import annotations
 

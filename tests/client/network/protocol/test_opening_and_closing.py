@@ -1,4 +1,4 @@
-"""Opening and closing connections and channels in both protocols, and how errors are reported."""
+"""Opening and closing connections and channels, and how errors are reported."""
 
 from __future__ import annotations
 

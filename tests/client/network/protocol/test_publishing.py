@@ -1,4 +1,4 @@
-"""Publishes, confirms and returns in both protocols."""
+"""Publishes, confirms and returns."""
 
 from __future__ import annotations
 

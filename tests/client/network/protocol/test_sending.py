@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from math import inf, nan
 from typing import Any
 
@@ -18,7 +19,7 @@ from minibroker_client.network.protocol.deliveries import CACHE_SIZE
 from minibroker_client.network.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address, Listener
 
-from ..pair import Pair
+from .pair import Pair
 
 
 def test_the_protocol_header_comes_first(broker: Broker) -> None:
@@ -96,3 +97,18 @@ def test_a_publish_starts_with_the_generic_method_frame(broker: Broker, fields) 
     channel = pair.channel()
     channel.publish(*fields[:2], b"", channel.properties({}), method.mandatory)
     assert pair.take().startswith(method_frame(1, method))
+
+
+def test_a_concurrent_publish_does_not_change_the_route(broker, pair, channel):
+    channel.call(spec.QueueDeclare("other"))
+
+    class Meanwhile(nullcontext):
+        def __enter__(self):
+            pair.client.guard = nullcontext()
+            pair.publish(channel, b"2", routing_key="other")
+            pair.run_until_idle()
+
+    pair.client.guard = Meanwhile()
+    pair.publish(channel, b"1")
+    pair.run_until_idle()
+    assert [broker.vhosts["/"].queues[name].message_count for name in ("q", "other")] == [1, 1]

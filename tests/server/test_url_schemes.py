@@ -1,4 +1,4 @@
-"""AMQP and the native protocol share one port, and the first bytes select the protocol."""
+"""One port serves `amqp://` and `minibroker://`, and the first bytes select the AMQP version."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
+from minibroker.wire.amqp1.frames import SASL_HEADER
 from minibroker_client import Connection
 
 from ..support.waiting import TIMEOUT
@@ -28,11 +29,13 @@ def connect_socket(server: HostedServer) -> socket.socket:
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 8])
-@pytest.mark.parametrize(("header", "answer"), [(PROTOCOL_HEADER, b"\x01\x00\x00\x00\x00")])
-def test_the_first_bytes_select_the_protocol(
-    broker: Broker, serve: Callable[..., HostedServer], header: bytes, answer: bytes, pieces: int
-) -> None:
-    server = serve(broker)
+@pytest.mark.parametrize(
+    ("header", "answer"),
+    [(PROTOCOL_HEADER, b"\x01\x00\x00\x00\x00"), (SASL_HEADER, SASL_HEADER)],
+    ids=["0-9-1", "1.0"],
+)
+def test_the_first_bytes_select_the_protocol(make_broker, serve, header, answer, pieces) -> None:
+    server = serve(make_broker())
     with connect_socket(server) as client:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         size = len(header) // pieces
@@ -51,7 +54,7 @@ def test_an_unknown_protocol_is_answered_with_the_amqp_header(
         assert client.recv(1) == b""
 
 
-def test_a_server_has_urls_for_both_protocols(
+def test_a_server_has_urls_for_both_schemes(
     broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(broker)
@@ -63,7 +66,7 @@ def test_a_server_has_urls_for_both_protocols(
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
-def test_both_protocols_work_over_a_unix_socket(short_tmp_path: Path, scheme: str) -> None:
+def test_both_schemes_work_over_a_unix_socket(short_tmp_path: Path, scheme: str) -> None:
     path = str(short_tmp_path / "broker.sock")
     with Broker() as broker, broker.listen(unix=path) as server:
         url = server.native_url if scheme == "minibroker" else server.url
@@ -74,10 +77,10 @@ def test_both_protocols_work_over_a_unix_socket(short_tmp_path: Path, scheme: st
         assert "q" in broker.vhosts["/"].queues
 
 
-@pytest.mark.parametrize("scheme", ["amqp", "minibroker", "memory"])
+@pytest.mark.parametrize("scheme", ["amqp", "memory"])
 def test_a_commit_returns_messages_that_have_become_unroutable(scheme: str) -> None:
     with Broker() as broker, broker.listen() as server:
-        urls = {"amqp": server.url, "minibroker": server.native_url, "memory": broker}
+        urls = {"amqp": server.url, "memory": broker}
         with Connection(urls[scheme]) as connection:
             back: list[object] = []
             channel = connection.channel()

@@ -16,17 +16,12 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from minibroker_client.network.protocol.deliveries import CACHE_SIZE, Route
 
-from ..pair import Pair
+from .pair import Pair
 
 if TYPE_CHECKING:
     from minibroker_client.network.protocol.channel import ProtocolChannel
 
 PLAIN = encode_properties(Properties())
-
-
-@pytest.fixture
-def pair(broker: Broker) -> Pair:
-    return Pair(broker).open()
 
 
 @pytest.fixture
@@ -114,6 +109,13 @@ def test_a_malformed_frame_closes_the_connection(
     assert pair.client.closed
     with pytest.raises(kind, match=text):
         pair.client.ensure_open()
+
+
+def test_deliveries_before_a_malformed_frame_are_kept(pair, channel):
+    channel.consume("q", pair.deliveries.append, tag="auto", no_ack=True)
+    pair.client.receive(delivery(b"1", consumer="auto") + b"\xff" * 8)
+    assert isinstance(pair.client.reason, FrameInvalid)
+    assert bodies(pair) == [b"1"]
 
 
 def test_a_response_in_another_protocol_is_quoted_in_the_error(broker: Broker) -> None:
