@@ -9,6 +9,7 @@ from uuid import UUID
 
 from minibroker import Broker, ManualClock
 from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.constants import BRIDGE_SOURCE
 from minibroker_client import compression, serialization
 from minibroker_client.backends.core import topology
 from minibroker_client.backends.kombu import envelope as kombu
@@ -33,6 +34,9 @@ HEADERS = {"text": "x", "list": [1, True], "table": {"at": datetime(2026, 1, 1, 
 
 
 # -- Replies from a broker
+
+OPTIONS = {"credit": 5, "client_properties": {BRIDGE_SOURCE: True}}
+"""On `minibroker://`, these cause credit grants and `bridge.entry`."""
 
 
 class ScriptedServer:
@@ -70,7 +74,7 @@ def idle_broker():
 
 
 def feed_replies(scheme, data):
-    pair = Pair(idle_broker(), scheme)
+    pair = Pair(idle_broker(), scheme, options=OPTIONS)
     pair.server.lost()
     pair.server = ScriptedServer(data)
     converse(pair)
@@ -78,7 +82,7 @@ def feed_replies(scheme, data):
 
 def recorded_replies(scheme):
     with Broker(clock=ManualClock()) as broker:
-        pair, parts = Pair(broker, scheme), []
+        pair, parts = Pair(broker, scheme, options=OPTIONS), []
         take = pair.server.take
         pair.server.take = lambda: parts.append(b"".join(take())) or parts[-1:]
         converse(pair)

@@ -10,7 +10,7 @@ import struct
 from typing import TYPE_CHECKING
 
 from ...fuzz.mutate import BYTE_MUTATIONS
-from .sessions import HANDSHAKE, SESSIONS
+from .sessions import EXTENDED_HANDSHAKE, EXTENDED_SESSION, HANDSHAKE, SESSIONS
 from .wild import wild_field
 
 if TYPE_CHECKING:
@@ -78,8 +78,10 @@ def mutated_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
     source = random.Random(seed * 1_000_003 + number)
     frames = list(source.choice(SESSIONS))
     before = HANDSHAKE
+    if source.random() < 0.25:
+        frames, before = source.choice((frames, [*EXTENDED_SESSION])), EXTENDED_HANDSHAKE
     if source.random() < 0.1:
-        frames, before = [*HANDSHAKE, *frames[:3]], []
+        frames, before = [*before, *frames[:3]], []
     if source.random() < 0.2:
         frames += source.choice(SESSIONS)
     for _ in range(source.randint(1, 3)):

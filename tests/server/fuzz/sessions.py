@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING
 
 from minibroker import Properties
 from minibroker.wire.amqp import spec
-from minibroker.wire.amqp.constants import HEARTBEAT_FRAME, PROTOCOL_HEADER
+from minibroker.wire.amqp.constants import (
+    BRIDGE_SOURCE,
+    EXTENSIONS,
+    HEARTBEAT_FRAME,
+    PROTOCOL_HEADER,
+)
 from minibroker.wire.amqp.frames import method_frame
 
 from ..pair import publish_frames
@@ -18,7 +23,7 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
     from minibroker.wire.fields import Table
 
-__all__ = ["HANDSHAKE", "SESSIONS"]
+__all__ = ["EXTENDED_HANDSHAKE", "EXTENDED_SESSION", "HANDSHAKE", "SESSIONS"]
 
 CAPABILITIES: Table = {
     "capabilities": {
@@ -34,6 +39,16 @@ HANDSHAKE = [
     method_frame(0, spec.ConnectionStartOk(CAPABILITIES, "PLAIN", b"\0guest\0guest", "en_US")),
     method_frame(0, spec.ConnectionTuneOk(2047, 131_072, 60)),
     method_frame(0, spec.ConnectionOpen("/")),
+]
+EXTENDED: Table = {
+    **CAPABILITIES,
+    EXTENSIONS: {"credit": 4, "returns_rejected": True},
+    BRIDGE_SOURCE: True,
+}
+EXTENDED_HANDSHAKE = [
+    PROTOCOL_HEADER,
+    method_frame(0, spec.ConnectionStartOk(EXTENDED, "PLAIN", b"\0guest\0guest", "en_US")),
+    *HANDSHAKE[2:],
 ]
 PERSISTENT = Properties(delivery_mode=2, content_type="text/plain", headers={"n": 1, "t": ["a"]})
 
@@ -178,3 +193,18 @@ SESSIONS: list[list[bytes]] = [
     _errors(),
 ]
 """Each session lists its frames, or groups of related frames, in sending order."""
+FULL: Table = {"x-max-length": 2, "x-overflow": "reject-publish"}
+EXTENDED_SESSION = _on(
+    8,
+    spec.QueueDeclare("edge", durable=True, arguments=FULL),
+    *[publish_frames(8, b"reading", key="edge")] * 3,
+    spec.BridgeNotes("edge", b"notes"),
+    spec.JobsQos(5),
+    spec.BasicConsume("edge", "link"),
+    method_frame(0, spec.ConnectionCredit(100)),
+    spec.BridgeStatus("edge", "running", b"link"),
+    spec.BridgeLimits("edge", {**FULL, "x-max-length": 5}),
+    spec.BasicNack(1, requeue=True),
+    spec.QueueDelete("edge"),
+)
+"""A session that follows `EXTENDED_HANDSHAKE`. It has no `jobs.request`, which uses a thread."""

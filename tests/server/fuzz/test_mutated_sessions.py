@@ -15,7 +15,7 @@ from minibroker.wire.amqp import spec
 from ...support.raw_client import Received
 from ..pair import Client
 from .mutations import mutated_session, pieces
-from .sessions import HANDSHAKE, SESSIONS
+from .sessions import EXTENDED_HANDSHAKE, EXTENDED_SESSION, HANDSHAKE, SESSIONS
 from .world import Harness
 
 INPUTS = int(os.environ.get("MINIBROKER_FUZZ_INPUTS", "34000"))
@@ -59,6 +59,17 @@ def test_the_seed_sessions_are_valid(number: int) -> None:
     assert not [each for each in received if isinstance(each.method, spec.ConnectionClose)]
     closed = [each for each in received if isinstance(each.method, spec.ChannelClose)]
     assert bool(closed) == (number == len(SESSIONS) - 1)
+    world.after(client)
+    world.close()
+
+
+def test_the_extended_seed_session_is_valid_and_uses_the_extensions() -> None:
+    world = Harness()
+    client = world.new_client()
+    received = world.feed(client, [*EXTENDED_HANDSHAKE, *EXTENDED_SESSION])
+    kinds = {type(each.method) for each in received}
+    assert kinds >= {spec.BasicReturn, spec.BridgeEntry, spec.BridgeLimitsOk}
+    assert kinds.isdisjoint(CLOSES)
     world.after(client)
     world.close()
 
