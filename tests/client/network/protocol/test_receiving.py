@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,12 +17,14 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from minibroker_client.network.protocol.deliveries import CACHE_SIZE, Route
 
+from ....support.direct_reads import read_mixed
 from .pair import Pair
 
 if TYPE_CHECKING:
     from minibroker_client.network.protocol.channel import ProtocolChannel
 
 PLAIN = encode_properties(Properties())
+LARGE = bytes(range(251)) * 2000
 
 
 @pytest.fixture
@@ -199,3 +202,26 @@ def test_a_reply_to_another_method_ends_the_connection(pair, channel):
     pair.client.receive(method_frame(1, spec.BasicQosOk()))
     with pytest.raises(UnexpectedFrame):
         pending.result()
+
+
+def direct_receiver(pair):
+    reader = pair.client.reader
+    return SimpleNamespace(
+        receive=pair.client.receive,
+        direct_buffer=reader.direct_buffer,
+        direct_buffer_updated=reader.frames.direct_buffer_updated,
+    )
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_any_mix_of_direct_and_ordinary_reads_gives_the_same_bodies(pair, channel, seed):
+    sent = [LARGE, b"small", LARGE[::-1] * 5, b"\xce" * 300_000]
+    data = b"".join(delivery(body, frame_max=1 << 20) for body in sent)
+    assert read_mixed(direct_receiver(pair), data, seed) > 0
+    assert bodies(pair) == sent
+
+
+def test_an_invalid_end_marker_after_direct_reads_delivers_nothing(pair, channel):
+    assert read_mixed(direct_receiver(pair), delivery(LARGE, frame_max=1 << 20)[:-1] + b"x", None)
+    assert "invalid end marker" in str(pair.client.reason)
+    assert bodies(pair) == []
