@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import Any, ClassVar, Self
 
-from .channel import Channel, maybe_channel
+from .channel import Channel, ConnectionLike, maybe_channel
 from .exceptions import NotBoundError
-
-if TYPE_CHECKING:
-    from .connection import Connection
 
 __all__ = ["Entity", "MaybeChannelBound", "Object"]
 
@@ -65,13 +62,13 @@ class Entity:
     """Whether it is enough to declare the entity once per connection."""
 
     name: str = ""
-    _channel: Channel | Connection | None = None
+    _channel: Channel | ConnectionLike | None = None
 
-    def __call__(self, channel: Channel | Connection) -> Self:
+    def __call__(self, channel: Channel | ConnectionLike) -> Self:
         """Return a copy of the entity that is bound to `channel`. Shorthand for `bind`."""
         return self.bind(channel)
 
-    def bind(self, channel: Channel | Connection) -> Self:
+    def bind(self, channel: Channel | ConnectionLike) -> Self:
         """Create a copy of the entity that is bound to a channel.
 
         Args:
@@ -84,7 +81,7 @@ class Entity:
         bound._channel = None
         return bound.maybe_bind(channel)
 
-    def maybe_bind(self, channel: Channel | Connection | None) -> Self:
+    def maybe_bind(self, channel: Channel | ConnectionLike | None) -> Self:
         """Bind the entity in place, unless it is already bound.
 
         Args:
@@ -98,7 +95,7 @@ class Entity:
             self.when_bound()
         return self
 
-    def revive(self, channel: Channel | Connection) -> None:
+    def revive(self, channel: Channel | ConnectionLike) -> None:
         """Move a bound entity to a new channel after a reconnect. An unbound entity stays unbound.
 
         Args:

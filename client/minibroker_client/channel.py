@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Protocol, Self, cast
 from weakref import WeakValueDictionary
 
 from minibroker.common.content_types import charset_of
@@ -1098,6 +1098,15 @@ def _contents(message: Any, can_delay: bool) -> tuple[bytes, dict[str, Any]]:
     return body, {name: value for name, value in said.items() if name in FIELDS}
 
 
-def maybe_channel(channel: Channel | Connection) -> Channel:
+class ConnectionLike(Protocol):
+    """A `Connection` that is passed in place of a channel, to use its default channel."""
+
+    @property
+    def default_channel(self) -> Channel:
+        """The channel to use, which is opened on first access."""
+        ...
+
+
+def maybe_channel(channel: Channel | ConnectionLike) -> Channel:
     """The channel itself, or the default channel of a connection."""
     return channel if isinstance(channel, Channel) else channel.default_channel

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .blocking.ensuring import call_by_policy
 from .blocking.retry import RetryPolicy
-from .channel import Channel
+from .channel import Channel, ConnectionLike
 from .exchange import Exchange
 from .queue import Queue
-
-if TYPE_CHECKING:
-    from .connection import Connection
 
 
 def maybe_declare(
     entity: Exchange | Queue,
-    channel: Channel | Connection | None = None,
+    channel: Channel | ConnectionLike | None = None,
     retry: bool = False,
     **retry_policy: Any,
 ) -> bool:

@@ -15,12 +15,11 @@ from minibroker.common.content_types import charset_of
 
 from . import message as messages
 from .abstract import Entity
-from .channel import Channel
+from .channel import Channel, ConnectionLike
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments
 
 if TYPE_CHECKING:
-    from .connection import Connection
     from .queue import Queue
 
 TRANSIENT_DELIVERY_MODE = 1
@@ -89,7 +88,7 @@ class Exchange(Entity):
         self,
         name: str = "",
         type: str = "",  # noqa: A002 -- Kombu's name
-        channel: Channel | Connection | None = None,
+        channel: Channel | ConnectionLike | None = None,
         *,
         arguments: dict[str, Any] | None = None,
         durable: bool | None = None,

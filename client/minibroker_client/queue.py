@@ -7,10 +7,10 @@ reply.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from .abstract import Entity, as_dict_value
-from .channel import Channel
+from .channel import Channel, ConnectionLike
 from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
 from .message import Message
@@ -18,9 +18,6 @@ from .serialization import prepare_accept_content
 from .settings.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Declared
-
-if TYPE_CHECKING:
-    from .connection import Connection
 
 
 class Queue(Entity):
@@ -90,7 +87,7 @@ class Queue(Entity):
         name: str = "",
         exchange: Exchange | str | Iterable[binding] | None = None,
         routing_key: str = "",
-        channel: Channel | Connection | None = None,
+        channel: Channel | ConnectionLike | None = None,
         bindings: Iterable[binding] | None = None,
         on_declared: Callable[[str, int, int], object] | None = None,
         *,
