@@ -13,8 +13,7 @@ from typing import Any, TypeVar, cast
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 
-from .connection import Connection
-from .connection_pool import ConnectionPool
+from .connection import Connection, ConnectionPool
 from .producer import Producer
 from .resource import Resource
 

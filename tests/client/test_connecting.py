@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Channel, Connection, Queue, pools
-from minibroker_client.connection_pool import ConnectionPool
+from minibroker_client.connection import ConnectionPool
 from minibroker_client.exceptions import OperationalError
 
 from ..support.platforms import requires

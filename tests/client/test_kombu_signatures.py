@@ -10,7 +10,7 @@ import pytest
 
 import minibroker_client
 from minibroker_client import common, mixins, pools, simple
-from minibroker_client.connection_pool import ConnectionPool
+from minibroker_client.connection import ConnectionPool
 
 kombu = pytest.importorskip("kombu")
 for module in ("common", "mixins", "pools", "simple"):

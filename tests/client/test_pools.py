@@ -9,8 +9,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue, connections, pools, producers
-from minibroker_client.connection import maybe_channel
-from minibroker_client.connection_pool import ConnectionPool
+from minibroker_client.connection import ConnectionPool, maybe_channel
 from minibroker_client.exceptions import (
     ChannelLimitExceeded,
     ConnectionLimitExceeded,
