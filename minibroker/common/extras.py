@@ -9,7 +9,7 @@ from __future__ import annotations
 REQUIREMENTS = {
     "azure": ("azure-identity>=1.15", "azure-servicebus>=7.15,<8"),
     "brotli": ("brotli>=1.2",),
-    "management": ("anyio>=4", "PyYAML>=6.0.3", "starlette>=0.48", "uvicorn>=0.38", "wsproto>=1.2"),
+    "management": ("anyio>=4", "PyYAML>=6.0.3", "starlette>=0.48", "uvicorn>=1", "websockets>=17"),
     "mongodb": ("pymongo>=4.15.2",),
     "nats": ("nats-py>=2.17,<3", "nkeys>=0.2.1"),
     "postgresql": ("psycopg[binary]>=3.2.10",),

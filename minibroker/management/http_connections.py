@@ -33,7 +33,7 @@ MAX_ANONYMOUS_BYTES = 128 << 10
 MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
 """The maximum WebSocket message size in bytes: RabbitMQ 4's maximum message size, plus headers."""
 MAX_WEBSOCKET_BYTES = MAX_WEBSOCKET_MESSAGE + (1 << 20)
-"""The same limit including frame headers and pings, for versions of uvicorn that have none."""
+"""The same limit including frame headers and pings, which uvicorn does not count."""
 ANONYMOUS_READ_SIZE, READ_SIZE = 8 << 10, 64 << 10
 """The maximum bytes per read, before and after a login. Parsing tiny chunks or frames is slow."""
 SEND_TIMEOUT = 60.0

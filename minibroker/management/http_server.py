@@ -23,7 +23,7 @@ try:  # uvicorn's private API
 
     signature(H11Protocol).bind(config=None, server_state=None, app_state=None)
 except (ImportError, TypeError) as error:
-    raise incompatible_library(package="uvicorn", tested="0.58", cause=error) from error
+    raise incompatible_library(package="uvicorn", tested="1.0", cause=error) from error
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -56,7 +56,7 @@ class HttpServer(uvicorn.Server):
             lifespan="off",
             http="h11",  # httptools does not limit the size of a request head
             h11_max_incomplete_event_size=MAX_HEAD,
-            ws="none" if find_spec("wsproto") is None else "wsproto",
+            ws="none" if find_spec("websockets") is None else "websockets-sansio",
             ws_max_size=MAX_WEBSOCKET_MESSAGE,
             ws_per_message_deflate=False,
             log_config=None,

@@ -209,7 +209,7 @@ def test_mqtt_js_receives_its_own_messages(
 
 
 def test_mqtt_js_works_over_websocket(mqtt_js: Path) -> None:
-    require_module("wsproto")
+    require_module("websockets")
     with Broker() as broker, broker.listen("127.0.0.1", management=0) as server:
         url = f"{server.management_url}/ws".replace("http:", "ws:")
         command = [require_command("node"), "-e", MQTT_JS, url, "5"]

@@ -85,7 +85,7 @@ class Port:
         return client
 
     def websocket(self):
-        require_module("wsproto")
+        require_module("websockets")
         client = self.connect(head("GET /ws", UPGRADE))
         assert status_of(client) == 101
         return client
@@ -363,6 +363,6 @@ def test_a_large_websocket_message_is_handled_in_slices(port, monkeypatch):
 
 @pytest.mark.integration
 def test_mqtt_over_websocket_can_be_disabled(broker, stack):
-    require_module("wsproto")
+    require_module("websockets")
     port = Port(serve(broker, "127.0.0.1", 0, settings=ServerSettings(web_mqtt=False)), stack)
     assert b"is disabled" in read_to_end(port.connect(head("GET /ws", UPGRADE)))

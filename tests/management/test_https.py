@@ -104,7 +104,7 @@ def test_close_notify_is_answered(port, connect):
 
 @pytest.mark.integration
 def test_mqtt_works_over_a_secure_websocket(connect):
-    require_module("wsproto")
+    require_module("websockets")
     client = connect(head("GET /ws", UPGRADE))
     assert status_of(client) == 101
     client.sendall(frame(CONNECT))

@@ -35,7 +35,7 @@ MQTT_SUBPROTOCOL = "Sec-WebSocket-Protocol: mqtt\r\n"
 @pytest.fixture
 def address(tmp_path: Path) -> Iterator[tuple[str, int]]:
     """Yield the host and HTTP port of a broker with a data directory."""
-    require_module("wsproto")
+    require_module("websockets")
     with Broker(data=tmp_path) as broker, serve(broker, "127.0.0.1", 0) as hosted:
         yield "127.0.0.1", urlsplit(hosted.url).port or 0
 
@@ -89,7 +89,7 @@ def test_a_client_receives_its_own_published_message(
 
 @pytest.mark.integration
 def test_a_client_is_notified_when_the_broker_closes() -> None:
-    require_module("wsproto")
+    require_module("websockets")
     with Broker() as broker:
         hosted = serve(broker, "127.0.0.1", 0)
         client, events = connect_paho(("127.0.0.1", urlsplit(hosted.url).port or 0), 5)
@@ -166,7 +166,7 @@ def test_a_client_receives_the_reason_for_a_forced_close(address: tuple[str, int
     ],
 )
 def test_its_own_port_accepts_any_origin_but_guest_only_from_a_local_page(origin, is_local):
-    require_module("wsproto")
+    require_module("websockets")
     with Broker() as broker:
         own = "127.0.0.1", urlsplit(serve_web_mqtt(broker, "127.0.0.1", 0).url).port
         for is_accepted in (is_local, True):
@@ -189,7 +189,7 @@ def test_its_own_port_accepts_any_origin_but_guest_only_from_a_local_page(origin
     ],
 )
 def test_a_wrong_path_is_answered_with_the_right_one(start, options, wrong, right, caplog):
-    require_module("wsproto")
+    require_module("websockets")
     request = UPGRADE_REQUEST.format(host="localhost", more=MQTT_SUBPROTOCOL).replace("/ws", wrong)
     with Broker() as broker:
         own = "127.0.0.1", urlsplit(start(broker, "127.0.0.1", 0, **options).url).port

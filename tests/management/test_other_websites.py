@@ -40,7 +40,7 @@ PAGES = [
 @pytest.fixture
 def served(tmp_path, monkeypatch):
     """Yield a broker that is set up as by `serve`, and its settings."""
-    require_module("wsproto")
+    require_module("websockets")
     (tmp_path / "rabbitmq.conf").write_text(CONF)
     (tmp_path / "view").write_text(json.dumps({"host_names": [ALIAS]}))
     monkeypatch.setenv(container_view.VARIABLE, str(tmp_path / "view"))

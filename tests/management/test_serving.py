@@ -159,5 +159,5 @@ def test_date_header_is_current_without_a_periodic_timer(monkeypatch):
 @pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
 def test_an_incompatible_uvicorn_is_named(monkeypatch):
     monkeypatch.setattr("uvicorn.protocols.http.h11_impl.H11Protocol", lambda *_: None)
-    with pytest.raises(ImportError, match=r"version of uvicorn .*pip install .uvicorn==0"):
+    with pytest.raises(ImportError, match=r"version of uvicorn .*pip install .uvicorn==1"):
         runpy.run_module("minibroker.management.http_server")

@@ -19,7 +19,7 @@ from ..support.waiting import TIMEOUT
 
 @pytest.fixture
 def broker():
-    require_module("wsproto")
+    require_module("websockets")
     with TestBroker() as broker:
         yield broker
 
