@@ -9,7 +9,7 @@ from minibroker_client import Connection, RemoteError, Worker
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import listed, publish
-from .test_scheduling import wait_for_pause
+from .test_slots import wait_for_pause
 from .urls import BACKEND_URLS, BROKER_URLS, job_url  # noqa: F401 -- a fixture
 
 

@@ -19,7 +19,7 @@ from minibroker_client.workers.jobs import reports
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import fail, listed, publish, state_of
-from .test_scheduling import wait_for_pause
+from .test_slots import wait_for_pause
 from .urls import BACKEND_URLS, job_url, on_listing_urls  # noqa: F401 -- a fixture
 
 pytestmark = pytest.mark.usefixtures("quick_reports")
