@@ -15,10 +15,11 @@ from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.frames import Piece
-from ...wire.amqp.reading import DIRECT_READ_SIZE, LATER, STOP, FrameReader, describe_frame
+from ...wire.amqp.reading import LATER, STOP, FrameReader, describe_frame
 from ...wire.amqp.spec import BasicAck, ChannelFlowOk, MethodRecord
 from ...wire.large_bodies import LargeBody
 from ..protocol import CLOSED, CLOSING, GREETING, OPEN, PROTOCOL_HEADER_SIZE
+from ..settings import DEFAULT_FRAME_MAX
 from .deliveries import DeliveryEncoder
 from .handshake import STEPS, handle_protocol_header
 from .methods import MethodConnection
@@ -82,7 +83,7 @@ class AMQPConnection(MethodConnection):
 
     def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
-        if self.reader.missing <= DIRECT_READ_SIZE:
+        if self.reader.missing <= DEFAULT_FRAME_MAX:  # see `missing_frame_bytes`
             return None
         with self.lock:
             return self.reader.direct_buffer(self._body_of)
@@ -99,7 +100,7 @@ class AMQPConnection(MethodConnection):
             self.limit_queued_events(size)
 
     def missing_frame_bytes(self) -> int:
-        """Return how many bytes the buffered frame lacks."""
+        """Return how many bytes the buffered frame lacks. The next read has room for them."""
         return self.reader.missing
 
     def needs_flush(self) -> bool:

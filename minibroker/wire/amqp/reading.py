@@ -27,8 +27,10 @@ CONTENT_METHODS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
 """The methods that are followed by content."""
 HEADER_SIZE = 14
 """Minimum size of a content header, in bytes."""
-DIRECT_READ_SIZE = 128 << 10
+DIRECT_READ_SIZE = 64 << 10
 """Up to this many missing bytes of a frame, a copy costs less than a separate read."""
+MAX_TRUSTED_SIZE = 1 << 20
+"""One body of up to this many bytes at a time is allocated as soon as it is announced."""
 MAX_SHOWN_OCTETS = 16
 """Maximum number of frame octets quoted in an error."""
 _read_frame = struct.Struct(">BHI").unpack_from
@@ -281,7 +283,11 @@ class CommandAssembler:
             raise FrameInvalid(f"a content header on channel {command.channel} is too short")
         command.size = _read_body_size(payload, 4)[0]
         command.header = payload[12:]
-        content.body = (LargeBody if self._keep_bodies else DiscardedBody)(command.size)
+        if self._keep_bodies:
+            is_trusted = command.size <= MAX_TRUSTED_SIZE and len(self.waiting) == 1
+            content.body = LargeBody(command.size, allocate=is_trusted)
+        else:
+            content.body = DiscardedBody(command.size)
         return content.body
 
     def _body(self, content: _Content, pieces: Sequence[Piece]) -> LargeBody:
