@@ -6,14 +6,13 @@ Consecutive bit fields are packed into octets, lowest bit first. Source: AMQP 0-
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ...errors import FrameInvalid
 from ..fields import Table, short
 from ..properties import MAX_TEXT
 from .table import (
-    ENCODING_ERRORS,
     Reader,
     check_value_count,
     decode_short_string,
@@ -86,22 +85,6 @@ class Layout:
         self._fields = [(word.lstrip("-"), word.startswith("-")) for word in description.split()]
         self.domains = [domain for domain, reserved in self._fields if not reserved]
         """The AMQP domains (types) of the fields that are not reserved."""
-
-    def check(self, values: Sequence[Any]) -> None:
-        """Raise `TypeError` or `ValueError` for the first value that cannot be encoded."""
-        for index, (domain, value) in enumerate(zip(self.domains, values, strict=True)):
-            if domain == "table":
-                encode_table(value)
-                continue
-            why = ""
-            try:
-                fits = isinstance(value, bool) is (domain == "bit")
-                if fits and domain != "bit":
-                    _DOMAINS[domain][1](value)
-            except ENCODING_ERRORS as error:
-                fits, why = False, f": {error}"
-            if not fits:
-                raise ValueError(f"field {index}: {short.repr(value)} is not a valid {domain}{why}")
 
     def encode(self, values: Iterable[Any]) -> bytes:
         """Encode field values.

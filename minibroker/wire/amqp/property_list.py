@@ -103,7 +103,7 @@ def encode_properties(properties: Properties) -> bytes:  # noqa: C901, PLR0912 -
             parts.append(OCTETS[len(raw := properties.cluster_id.encode())])
             parts.append(raw)
     except ENCODING_ERRORS:
-        check_encodable(properties)
+        _check_encodable(properties)
         raise  # pragma: no cover -- only if a value changed between the two calls
     parts[0] = _pack_flags(flags)
     return b"".join(parts)
@@ -117,7 +117,7 @@ def encode_properties_cached(properties: Properties) -> bytes:
     return data
 
 
-def check_encodable(properties: Properties) -> None:
+def _check_encodable(properties: Properties) -> None:
     """Raise `TypeError` or `ValueError` for the first property that cannot be encoded, if any."""
     for name, label, check in _CHECKS:
         value = getattr(properties, name)
