@@ -41,7 +41,7 @@ class Suite:
     paths: tuple[str, ...]
     """The test paths in the unpacked source."""
     passes: int
-    """The number of tests that must pass, as measured on RabbitMQ."""
+    """The number of tests that must pass."""
     environment: Environment
     options: tuple[str, ...] = ()
     """Further arguments for pytest."""
@@ -76,6 +76,21 @@ AIORMQ_TOO_BIG = _too_big(
         for number in (0, 1)
         for url in ("amqp", "amqp-named")
     )
+)
+AIORMQ_NOT_UTF_8 = dict.fromkeys(
+    (
+        f"tests.test_invalid_content_header::{test}[{url}{no_ack}-{field} is not UTF-8]"
+        for test, no_ack in (
+            ("test_basic_get_raises_and_message_is_rejected", "-False"),
+            ("test_basic_get_raises_and_message_is_rejected", "-True"),
+            ("test_consumer_channel_closes_and_message_is_rejected", ""),
+            ("test_no_ack_consumer_channel_closes", ""),
+            ("test_rejected_message_is_dead_lettered", ""),
+        )
+        for url in ("amqp", "amqp-named")
+        for field in ("message_id", "header name")
+    ),
+    "RabbitMQ forwards a property that is not UTF-8, and MiniBroker rejects it (semantics.md 137)",
 )
 AIO_PIKA_TOO_BIG = _too_big(
     *(
@@ -283,9 +298,9 @@ SUITES = (
     ),
     Suite(
         "aiormq",
-        "7.2.4",
+        "7.2.8",
         ("tests",),
-        547 - len(AIORMQ_TOO_BIG),
+        608 - len(AIORMQ_TOO_BIG) - len(AIORMQ_NOT_UTF_8),
         _container,
         options=(
             "-k",
@@ -315,13 +330,14 @@ SUITES = (
             ),
             "the client has a race condition; these fail on RabbitMQ, too",
         )
-        | AIORMQ_TOO_BIG,
+        | AIORMQ_TOO_BIG
+        | AIORMQ_NOT_UTF_8,
     ),
     Suite(
         "aio-pika",
-        "10.2.1",
+        "10.2.11",
         ("tests/test_amqp.py", "tests/test_rpc.py", "tests/test_master.py"),
-        312 - len(AIO_PIKA_TOO_BIG),
+        320 - len(AIO_PIKA_TOO_BIG),
         _container,
         options=("-p", "no:asyncio", "-k", "not kill", *RERUN_IF_FLAKY),
         requirements=(

@@ -34,7 +34,7 @@ PACKAGES = (
     ),
     Suite(
         "python-socketio",
-        "5.20.0",
+        "5.20.1",
         ("tests/test_kombu_manager.py",),
         4,
         _urls,
