@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from .transport.stream_positions import StreamPosition
 
 logger = logging.getLogger(__name__)
-_new = object.__new__
 
 
 class Consumer:
@@ -313,11 +312,7 @@ class Consumer:
 
         def receive(delivery: Delivery) -> None:
             nonlocal content_type, encoding, accept, changes, read
-            message = _new(build)  # `ReceivedMessage.__init__`, inlined for the hot path
-            message._delivery = delivery
-            message.accept = self.accept
-            message.channel = channel
-            message.delivery_tag = delivery.tag
+            message = build(delivery, channel, self.accept)
             before, channel._in_callback = channel._in_callback, True
             try:
                 on_message, payload, carried = self.on_message, None, delivery.message

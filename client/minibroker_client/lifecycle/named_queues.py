@@ -34,8 +34,7 @@ def requires_queue(
         name = own[2]
     elif name.__class__ is not str:  # an invalid key is left to the transport's error
         name = str(name)
-    # `in` is several times faster than `startswith`.
-    if name in reply_queues or ("amq." in name and name.startswith("amq.")):
+    if name in reply_queues or name.startswith("amq."):
         return _can_recreate(topology.queues.get(name))
     return True
 

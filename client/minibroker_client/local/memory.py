@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from types import MethodType
 from typing import cast
 
 from minibroker import Broker
@@ -53,7 +52,6 @@ brokers: NamedBrokers[Broker] = NamedBrokers(_broker_has_messages)
 """The brokers for `memory://name` URLs, by name."""
 parent_brokers: set[str] = set()
 """In a worker's child process, the name of the worker's broker."""
-_WRITE_OUT = Broker.write_out
 
 
 class LocalTransport:
@@ -90,10 +88,7 @@ def _wrap(inner: LocalConnection, address: Address, release: Release | None) -> 
         return MemoryConnection(inner, address, release)
     if address.options.get("runs_jobs") and not broker._stands_in_for_rabbitmq:
         inner.waives_default_timeout = True
-    write_out = broker.write_out
-    if broker._durability is not None and write_out == MethodType(_WRITE_OUT, broker):
-        write_out = broker._durability.committer.write_out  # not overridden, so save a call
-    return MemoryConnection(inner, address, release, write_out)
+    return MemoryConnection(inner, address, release, broker.write_out)
 
 
 def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:

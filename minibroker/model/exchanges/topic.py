@@ -98,7 +98,7 @@ class TopicExchange(Exchange):
         starts, ends, bit = 0, 0, 1
         for key in keys:
             starts += bit
-            for word in key.split(".") if key else ():  # `split_key`, inlined
+            for word in split_key(key):
                 before[word] = before[word] + bit if word in before else bit
                 bit += bit
             ends += bit

@@ -18,7 +18,7 @@ from ..timers import Timer
 from .base import HAS_ROOM, BaseQueue, Limit, Verdict
 from .consumers import BACKLOG_SEEN, Consumer
 from .deferred import DeferredWork
-from .entry import Entry, ExtendedEntry, new
+from .entry import Entry, ExtendedEntry
 from .letter_counts import RedeliveredLetter, earlier_counts
 from .paged import PagedFifo, PageOrEntry
 from .ready import Fifo, PriorityLevels, ReadyEntries, StrictPriorityLevels
@@ -139,10 +139,7 @@ class Queue(BaseQueue):
             return self._push_slow_path(message)
         if self.is_plain and message.ttl is None:
             self.seq = seq = self.seq + 1
-            entry = new(Entry)
-            entry.queue = self
-            entry.message = message
-            entry.seq = seq
+            entry = Entry(self, message, seq)
         else:
             entry = self._new_entry(message)
         if self.listener is not None:

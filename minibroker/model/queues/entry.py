@@ -10,11 +10,6 @@ if TYPE_CHECKING:
     from .base import BaseQueue
     from .consumers import Consumer
 
-new = object.__new__
-"""Allocates an object without calling `__init__`; the hot path then sets the fields directly. Up to
-Python 3.12, the `__init__` calls would take 8 % of the time for publish, deliver and ack.
-"""
-
 
 class Entry:
     """A message's position in one queue and, once delivered, the delivery itself.

@@ -11,7 +11,6 @@ from collections import deque
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
-from zlib import crc32
 
 from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel
@@ -56,7 +55,7 @@ STORE_TYPES: dict[str, type[QueueStore[Any]]] = {
     "quorum": QuorumQueueStore,
     "stream": StreamStore,
 }
-_pack_header, _pack_settled, _ONE_SIZE = record.HEADER.pack, ONE_ENTRY.pack, ONE_ENTRY.size
+
 _stored_size = attrgetter("stored_size")
 
 
@@ -393,9 +392,7 @@ class Journal(AbstractJournal):
         size = len(message.body)
         try:
             self.writing, store.dirty = True, False
-            payload = _pack_settled(store.store_id, settled[0])
-            # `record.encode`, inlined
-            log.append((_pack_header(_ONE_SIZE, crc32(payload, SETTLED), SETTLED), payload))
+            log.append((record.encode(SETTLED, ONE_ENTRY.pack(store.store_id, settled[0])),))
         finally:
             self.writing = False
             if log.end != begin:
