@@ -277,7 +277,7 @@ def test_result_that_cannot_be_encoded_fails_its_job(broker, serve, rpc):
 def test_jobs_with_an_early_ack_or_without_an_id_have_results(broker, serve, rpc):
     serve(lambda message: message.ack() and message.payload, keep=60, pass_message=True)
     publish(broker, 1, 2)
-    broker.settle()
+    wait_until(lambda: len(listed(broker, state="done")) == 2)  # `settle` waits only for acks
     assert [job.result for job in listed(broker)] == [1, 2]
 
 
