@@ -53,8 +53,8 @@ def grant(client, size):
     [
         (131_072, [131_072, MIB, MIB]),
         (8192, [8192, 8192, MIB]),
-        (4 * MIB, [4 * MIB, 4 * MIB, MIB]),
-        (0, [0, 0, MIB]),
+        (4 * MIB, [4 * MIB] * 3),
+        (0, [0, 0, 0]),
     ],
 )
 def test_the_offered_frame_size_depends_on_the_kind_of_client(broker, frame_max, offers):

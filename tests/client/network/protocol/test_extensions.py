@@ -52,8 +52,10 @@ def test_an_unsuitable_server_is_named_before_the_login(broker, properties, text
     [
         ("amqp", 131_072, MIB),
         ("amqp", 8192, 8192),
-        ("amqp", 4 * MIB, MIB),
+        ("amqp", 4 * MIB, 4 * MIB),
         ("minibroker", 8192, MIB),
+        ("minibroker", 4 * MIB, 4 * MIB),
+        ("minibroker", 0, 16 * MIB),
     ],
 )
 def test_the_client_negotiates_large_frames(broker, scheme, configured, negotiated):
@@ -74,6 +76,15 @@ def test_a_delivery_whose_headers_exceed_a_frame_arrives_without_them(broker, pa
     channel.consume("q", pair.deliveries.append)
     assert pair.drain() == [b"body"]
     assert pair.deliveries[0].properties.headers == {"small": 1, OMITTED_HEADERS: 1}
+
+
+def test_a_larger_frame_max_lets_larger_headers_arrive_intact(broker):
+    pair = Pair(broker, "minibroker", ServerSettings(frame_max=4 * MIB)).open()
+    channel, headers = pair.channel(), {"large": "x" * 2 * MIB}
+    channel.consume(channel.call(spec.QueueDeclare("q")).queue, pair.deliveries.append)
+    channel.publish("", "q", b"body", channel.properties({"headers": headers}))
+    assert pair.drain() == [b"body"]
+    assert pair.deliveries[0].properties.headers == headers
 
 
 def test_credit_limits_the_inbox_and_is_granted_as_deliveries_are_consumed(pair, channel):

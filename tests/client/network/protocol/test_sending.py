@@ -14,7 +14,7 @@ from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.typed_values import Float
 from minibroker_client.exceptions import NotImplementedByBroker
-from minibroker_client.network.protocol.connection import FRAME_MAX
+from minibroker_client.network.protocol.connection import FRAME_MAX, FRAME_MAX_IF_UNLIMITED
 from minibroker_client.network.protocol.deliveries import CACHE_SIZE
 from minibroker_client.network.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address, Listener
@@ -48,7 +48,7 @@ def test_the_clients_limits_apply_if_the_broker_has_none(broker: Broker) -> None
     pair.client.receive(method_frame(0, spec.ConnectionTune(0, 0, 0)))
     assert pair.client.channel_max == 0xFFFF
     assert pair.client.heartbeat == 0
-    assert FRAME_MAX.to_bytes(4, "big") in pair.take()
+    assert FRAME_MAX_IF_UNLIMITED.to_bytes(4, "big") in pair.take()
 
 
 def test_a_sasl_challenge_is_not_supported(broker: Broker) -> None:
