@@ -317,8 +317,7 @@ class MQTTConnection(ServerConnection):
         except MQTTError as error:
             self._session.report_refusal(error, message.topic, message.body)
             raise
-        assert self.session is not None  # `_session`, inlined for the hot path
-        self.session.publish(message, timeout)
+        self._session.publish(message, timeout)
 
     def _publish_if_exempt(self, reader: Reader, flags: int) -> bool:
         """Handle a PUBLISH that is exempt from flow control, and return `False` for any other.

@@ -105,8 +105,7 @@ class Sender:
             self._send_entry(entry)
 
     def _send_entry(self, entry: Entry) -> None:
-        message, consumer = entry.message, entry.consumer
-        to_ack = consumer is not None and not consumer.no_ack  # `_needs_ack`, inlined
+        message, to_ack = entry.message, _needs_ack(entry)
         qos = int(to_ack and message.persistent)
         topic = self._topic(message.routing_key)
         sent = False
