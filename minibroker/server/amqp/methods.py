@@ -33,7 +33,7 @@ from ...wire.amqp.spec import MethodRecord
 from ...wire.fields import short
 from ...wire.large_bodies import coalesce
 from ...wire.properties import Properties
-from ..protocol import CLOSING, OPEN, ServerConnection
+from ..protocol import CLOSING, DELIVERY_WINDOW, OPEN, ServerConnection
 from ..sasl import LoginRefused
 from .channel import ServerChannel
 from .deliveries import DeliveryEncoder
@@ -99,7 +99,7 @@ class MethodConnection(ServerConnection):
 
     def delivery_capacity(self) -> int:
         """Return the client's remaining credit in bytes, capped at one delivery window."""
-        return min(super().delivery_capacity(), self.deliveries.credit)
+        return min(DELIVERY_WINDOW, self.deliveries.credit)
 
     # -- Input
 
