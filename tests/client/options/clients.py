@@ -98,9 +98,9 @@ class JobsClient(AsyncioClient):
 
     def __init__(self, stack, url, options):
         self._client = stack.enter_context(JobClient(url, transport_options=options))
-        loop = self._client._loop_client()
+        loop = self._client._background_loop()
         self._thread = loop._thread
-        sessions = self.run(loop.client._sender).requests._sessions
+        sessions = self.run(loop.connections.sender).requests._sessions
         self.run(sessions.retry, self._keep_connection, (), print)
 
     async def _keep_connection(self, session):
