@@ -34,13 +34,21 @@ from ..lifecycle.missing_queues import (
     needs_node_check,
     suspend_if_node_is_down,
 )
-from ..lifecycle.named_queues import requires_queue
+from ..lifecycle.named_queues import declared_destination, requires_queue
 from ..lifecycle.pulling import has_limit
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..transport import get_transport
-from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
+from ..transport.base import (
+    Arguments,
+    Declared,
+    Delivery,
+    Fetched,
+    Listener,
+    PropertyValues,
+    Returned,
+)
 from ..transport.method_fields import body_bytes
 from ..transport.property_records import to_field_table
 from ..transport.publishes import default_mandatory, nack_error
@@ -518,7 +526,9 @@ class Channel:
             body: The message body.
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Report an unroutable message as an error. By default this is true for the
-                default exchange, unless the message is a reply.
+                default exchange, unless the message is a reply, and for a message that matches
+                the binding of a queue that this connection has declared. A declared queue that
+                has vanished is then declared again.
             timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
                 seconds. It does not limit the wait for a slow confirm. On a backend, it limits
                 the whole call.
@@ -563,6 +573,13 @@ class Channel:
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
             return
 
+    def _implied_mandatory(self, exchange: str, routing_key: str, record: PropertyValues) -> bool:
+        """Return the value of `mandatory` for a message whose publisher has not set it."""
+        topology = self._client._topology
+        own = declared_destination(exchange, routing_key, record, topology, topology.queues)
+        is_required = requires_queue(exchange, routing_key, record, topology, own)
+        return is_required and self._default_mandatory
+
     async def _recreates_queue(self, error: Exception) -> bool:
         """Declare the queue of a returned message again, and return whether that succeeded."""
         return isinstance(error, MessageReturned) and await self._lifecycle.declare_again(
@@ -600,10 +617,7 @@ class Channel:
         record = raw.properties(properties)
         expected = returned = acked = deadline = None
         if mandatory is None:
-            mandatory = (
-                requires_queue(exchange, routing_key, record, self._client._topology)
-                and self._default_mandatory
-            )
+            mandatory = self._implied_mandatory(exchange, routing_key, record)
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:

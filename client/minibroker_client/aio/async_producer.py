@@ -78,7 +78,9 @@ class Producer:
             routing_key: The routing key. Defaults to the producer's.
             exchange: The exchange or its name. Defaults to the producer's.
             mandatory: Report an unroutable message as an error. By default this is true for the
-                default exchange, unless the message is a reply.
+                default exchange, unless the message is a reply, and for a message that matches
+                the binding of a queue that this connection has declared. A declared queue that
+                has vanished is then declared again.
             timeout: Maximum time to wait while the broker blocks publishers, in seconds.
             serializer: The serializer name. Defaults to the producer's.
             compression: The compression codec. Defaults to the producer's.

@@ -25,8 +25,12 @@ from minibroker.wire.amqp.spec import (
 type Bind = QueueBind | ExchangeBind
 type End = tuple[bool, str]
 """A queue or an exchange: whether it is a queue, and its name."""
+type Route = tuple[str, str]
+"""An exchange and a routing key."""
 type Key = tuple[bool, str, str, str, str]
 """A binding: whether it leads to a queue, its destination, source, routing key and arguments."""
+ANY_PATTERN = "#"
+"""The routing key under which all binding keys with a wildcard are indexed."""
 
 
 class Topology:
@@ -37,8 +41,10 @@ class Topology:
         self.queues: dict[str, QueueDeclare] = {}
         """The queues by their actual names. A server-named queue's record has an empty name."""
         self._bindings: dict[Key, Bind] = {}
-        self._ends: dict[End, dict[Key, Bind]] = {}
-        """The bindings by each of their ends."""
+        self._ends: dict[End | Route, dict[Key, Bind]] = {}
+        """The bindings by each of their ends, and by their route."""
+        self.matches: dict[Route, list[QueueBind]] = {}
+        """The cache of `named_queues`. Every change replaces it."""
         self.changes = 0
         """A counter that increases whenever something is declared, bound or deleted."""
         self._added: deque[tuple[int, MethodRecord, Any]] = deque(maxlen=16)
@@ -48,6 +54,10 @@ class Topology:
     def bindings(self) -> list[Bind]:
         """A copy of the list of bindings."""
         return list(self._bindings.values())
+
+    def bindings_at(self, place: End | Route) -> list[Bind]:
+        """Return the bindings of a queue or an exchange, or an exchange's bindings with one key."""
+        return list(self._ends.get(place, {}).values())
 
     def record(self, method: MethodRecord, answer: Any = None) -> None:
         """Record a successful declaration, binding or deletion. Other methods are ignored."""
@@ -62,7 +72,7 @@ class Topology:
             case QueueBind() | ExchangeBind() if method[0]:  # "" is the last declared queue
                 key = _key(method)
                 before = self._bindings[key] = method
-                for end in _ends_of(key):
+                for end in _places_of(key):
                     self._ends.setdefault(end, {})[key] = method
             case QueueUnbind() | ExchangeUnbind():
                 self._unbind(_key(method))
@@ -76,6 +86,7 @@ class Topology:
         if before == method:
             self._added.append((self.changes, method, answer))
         self.changes += 1
+        self.matches = {}
 
     def added_since(self, changes: int) -> Topology | None:
         """Return the additions since a value of `changes`, or `None` after removals or too many."""
@@ -88,7 +99,7 @@ class Topology:
     def _unbind(self, *keys: Key) -> None:
         for key in keys:
             self._bindings.pop(key, None)
-            for end in _ends_of(key):
+            for end in _places_of(key):
                 some = self._ends.get(end, {})
                 if some.pop(key, None) is not None and not some:
                     self._ends.pop(end, None)
@@ -98,12 +109,13 @@ class Topology:
         self.changes += 1
         self.queues.pop(name, None)
         self._unbind(*self._ends.get((True, name), ()))
+        self.matches = {}
 
     def declarations_of(self, queue: str) -> list[MethodRecord]:
         """Return the methods that recreate a queue, or check for one declared elsewhere."""
         if queue not in self.queues:
             return [QueueDeclare(queue, passive=True)]
-        bindings = list(self._ends.get((True, queue), {}).values())
+        bindings = self.bindings_at((True, queue))
         exchanges = [
             self.exchanges[each[1]] for each in bindings if self.is_auto_delete((False, each[1]))
         ]
@@ -118,7 +130,7 @@ class Topology:
     def rename(self, old: str, new: str) -> None:
         """Record the new name of a server-named queue."""
         self.queues[new] = self.queues[old]
-        for each in list(self._ends.get((True, old), {}).values()):
+        for each in self.bindings_at((True, old)):
             self.record(QueueBind(new, *each[1:]))
         self.forget_queue(old)
 
@@ -138,3 +150,8 @@ def ends_of(method: ExchangeDeclare | QueueDeclare | Bind) -> tuple[End, ...]:
 
 def _ends_of(key: Key) -> tuple[End, ...]:
     return key[:2], (False, key[2])
+
+
+def _places_of(key: Key) -> tuple[End | Route, ...]:
+    is_pattern = "*" in key[3] or "#" in key[3]
+    return *_ends_of(key), (key[2], ANY_PATTERN if is_pattern else key[3])
