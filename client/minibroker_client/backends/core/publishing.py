@@ -167,6 +167,7 @@ class PublishingChannel(MemoryChannel):
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
         backend = self.backend
         first = backend.writes.publish_start = len(backend.writes.puts)
+        earlier, last_number = len(backend.writes.publishes), self.publish_tracker.last
         try:
             if (headers := message[3].headers) and DELAY_HEADER in headers:
                 properties, backend.writes.delay = pop_delay(message[3])
@@ -176,16 +177,17 @@ class PublishingChannel(MemoryChannel):
             else:
                 with backend.kombu.publishing(message[0], foreign):
                     number = super().publish(*message)
+            if (end := len(backend.writes.puts)) > first:
+                is_returnable = message[4] and not foreign  # otherwise a refusal keeps its reason
+                publish = PendingPublish(self.inner, number, first, end, is_returnable)
+                backend.writes.publishes.append(publish)
         except BaseException:  # the message goes to all of its queues or to none
-            del backend.writes.puts[first:]
+            del backend.writes.puts[first:], backend.writes.publishes[earlier:]
+            if self.publish_tracker.last != last_number:  # interrupted: no confirm will follow
+                self.publish_tracker.record_confirm(self.publish_tracker.last, False, False)
             raise
         finally:
             backend.writes.delay = 0
-        end = len(backend.writes.puts)
-        if end > first:
-            is_returnable = message[4] and not foreign  # otherwise a refusal keeps its own reason
-            publish = PendingPublish(self.inner, number, first, end, is_returnable)
-            backend.writes.publishes.append(publish)
         return number
 
     def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
