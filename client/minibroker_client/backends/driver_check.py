@@ -20,6 +20,7 @@ OPTIONAL_INTERFACES = (
     interface.SupportsEmptyCheck,
     interface.SupportsExpiry,
     interface.SupportsForget,
+    interface.SupportsPublishCheck,
     interface.SupportsQueueLocation,
     interface.SupportsRegistry,
     SupportsJobRequests,

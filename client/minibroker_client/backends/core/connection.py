@@ -4,6 +4,7 @@ Each part imports only those above it in this list, which `make imports` checks:
 
 - `DriverCalls` calls the driver and converts its errors.
 - `TopologyCache` decides when to reload the exchanges, queues and bindings.
+- `PublishCheck` refuses publishes while the backend's settings are unsafe.
 - `LeaseTable` takes and settles leases, which the `LeaseRenewer` thread renews.
 - `WriteBatch` collects and sends publishes, acks and requeues.
 - `FetchScheduler` leases messages for the consumers of each `BackendQueue`.
@@ -40,6 +41,7 @@ from .expiry import sweep
 from .fetch_scheduler import MIN_POLL_INTERVAL, FetchScheduler
 from .lease_table import LeaseTable
 from .lifetime import QueueLifetime
+from .publish_check import PublishCheck
 from .queue import BackendQueue
 from .renewer import LeaseRenewer
 from .shared import wall_clock
@@ -126,6 +128,7 @@ class BackendConnection(WaitableConnection):
         self.lock = self.calls.lock
         self.renewer = LeaseRenewer(self)
         self.topology = TopologyCache(self.calls, self._flush_puts, self._apply_topology)
+        self.publish_check = PublishCheck(self.calls)
         self.leases = LeaseTable(self.calls, self.renewer)
         self.writes = WriteBatch(self.calls, self.leases, self.topology)
         self.fetcher = FetchScheduler(self.writes, self._maintain)

@@ -96,6 +96,7 @@ class PublishingChannel(MemoryChannel):
         Raises:
             PublisherBlocked: The timeout expired and the message was not published. The exception
                 is also a `TimeoutError`.
+            PublisherRefused: The backend's settings would lose the message.
             TimeoutError: Without confirms, the timeout expired and the message may still be stored.
         """
         if timeout is not None and self._timed_calls.applies_to(timeout):
@@ -125,6 +126,8 @@ class PublishingChannel(MemoryChannel):
         self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
     ) -> list[str] | None:
         """Refresh the topology if it is stale or has no route, and return any foreign queues."""
+        if self._must_check_settings():
+            self.call_model("basic.publish", self.backend.publish_check.run)
         if self.backend.lifetime.is_check_due():
             self.call_model("basic.publish", self.backend.lifetime.remove_abandoned_queues)
         if (must_check := self._must_refresh(exchange, mandatory)) or self._polls_topology:
@@ -142,6 +145,13 @@ class PublishingChannel(MemoryChannel):
             # Instead of confirming the message as unroutable, let `put` nack it with the reason.
             return [key] if self.inner._confirm_mode and not is_explicit(mandatory) else names
         return names
+
+    def _must_check_settings(self) -> bool:
+        """Return whether a check is due. A worker is exempt, because it publishes to consume."""
+        backend = self.backend
+        return backend.publish_check.is_due() and not (
+            backend.writes.is_worker or self.inner.closed
+        )
 
     def _must_refresh(self, exchange: str, mandatory: bool) -> bool:
         """Return whether a batch begins with a message that a stale topology could lose.
@@ -218,6 +228,7 @@ class PublishingChannel(MemoryChannel):
                 len(backend.writes.puts) >= self._batch
                 or (self._polls_topology and backend.topology.is_stale())
                 or self._must_refresh(exchange, mandatory)
+                or self._must_check_settings()
                 or backend.lifetime.is_check_due()
                 or (backend.kombu.is_active and bool(exchange))
                 or not backend.topology.routes(Message(exchange, key, properties, body))

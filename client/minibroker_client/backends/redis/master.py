@@ -16,14 +16,7 @@ from typing import Any
 from ...remote.driver import DriverError
 from ...transport.base import Address
 from ..core.shared import tls_options
-from .clients import (
-    PORT,
-    check_writable,
-    create_client,
-    execute,
-    server_properties,
-    warn_about_eviction,
-)
+from .clients import PORT, check_writable, create_client, execute, server_properties
 from .cluster import cluster_nodes, hash_tag, kombu_prefix_advice, slot_owner, with_hash_tag
 from .commands import Command
 from .discovery import KnownNodes, Node
@@ -93,9 +86,8 @@ class Master:
         # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
         with closing(create_client(redis, address, address.connect_timeout)) as client:
             probe = slot_probe(self.prefix, self._kombu_prefix is not None)
-            hello, memory, probed = execute(client, ("HELLO",), ("INFO", "memory"), probe)
+            hello, probed = execute(client, ("HELLO",), probe)
             server = server_properties(hello)
-            warn_about_eviction(memory, node)
             self.is_cluster = server.get("mode") == "cluster"
             self.key_names = self._choose_names(client, probed)
             if self.is_cluster:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -187,19 +187,3 @@ def test_a_new_worker_can_retry_dead_letter_and_reply(server, kind):
 def _client(server: RedisServer) -> Any:
     redis = pytest.importorskip("redis")
     return redis.Redis(host=server.host, port=server.port)
-
-
-@pytest.mark.parametrize(
-    ("policy", "limit", "warnings"),
-    [("allkeys-lru", "1gb", 1), ("allkeys-lfu", 0, 0), ("volatile-lru", "1gb", 0)],
-)
-def test_a_server_that_may_evict_queues_causes_one_warning(server, policy, limit, warnings, caplog):
-    address = Parameters().with_url(server.url).address({})
-    with closing(RedisDriver(address)) as admin:
-        admin.client.config_set("maxmemory-policy", policy)
-        admin.client.config_set("maxmemory", limit)
-        for _ in range(2):
-            RedisDriver(address).close()
-        admin.client.config_set("maxmemory-policy", "noeviction")
-        admin.client.config_set("maxmemory", 0)
-    assert caplog.text.count("noeviction") == warnings
