@@ -57,6 +57,7 @@ from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
+from .publish_timeout import PublishTimeout
 from .shells import AsyncShell
 
 if TYPE_CHECKING:
@@ -64,6 +65,8 @@ if TYPE_CHECKING:
 
     from .async_connection import Connection
 
+type Content = tuple[str, str, bytes, dict[str, Any]]
+"""A message's exchange, routing key, body and properties."""
 MAX_PREFETCH = 0xFFFF
 ERRORS = (AMQPError, OSError)
 CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
@@ -501,14 +504,14 @@ class Channel:
 
     # -- publishing
 
-    async def publish(  # noqa: C901 -- one loop for each reason to repeat the publish
+    async def publish(
         self,
         exchange: str,
         routing_key: str,
         body: bytes,
         properties: dict[str, Any] | None = None,
         mandatory: bool | None = None,
-        timeout: float | None = None,  # noqa: ASYNC109 -- not for the whole call
+        timeout: float | None = None,  # noqa: ASYNC109 -- its error says whether the message was sent
     ) -> None:
         """Publish a message without serializing its body. In confirm mode, wait for the confirm.
 
@@ -529,15 +532,14 @@ class Channel:
                 default exchange, unless the message is a reply, and for a message that matches
                 the binding of a queue that this connection has declared. A declared queue that
                 has vanished is then declared again.
-            timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
-                seconds. It does not limit the wait for a slow confirm. On a backend, it limits
-                the whole call.
+            timeout: Maximum time for the whole call, in seconds, including a reconnect and the
+                confirm. The broker always has a second for its reply.
 
         Raises:
             BufferFull: The publish buffer is full.
+            NotPublished: The timeout expired before the message was sent. It is never sent later.
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            TimeoutError: The broker accepted no data, or the backend did not respond, for
-                `timeout` seconds. The message may still be delivered.
+            TimeoutError: The confirm did not arrive in time. The message may still be delivered.
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and `on_return` is
                 not set.
@@ -550,12 +552,23 @@ class Channel:
         values = dict(properties or {})
         if connection.recovers and self._lifecycle.confirming and not values.get("message_id"):
             values["message_id"] = connection._new_id()
+        message = exchange, routing_key, body, values
+        if timeout is None:
+            await self._publish(message, mandatory, None)
+        else:
+            limit = PublishTimeout(connection, timeout)
+            await limit.limit(self._publish(message, mandatory, limit))
+
+    async def _publish(
+        self, message: Content, mandatory: bool | None, limit: PublishTimeout | None
+    ) -> None:
+        """Publish a message, and again after a failure that is not the message's own."""
         while True:
             raw = self._transport
             if raw.closed:
                 raw = await self._ready()
             try:
-                await self._publish(raw, exchange, routing_key, body, values, mandatory, timeout)
+                return await self._publish_once(raw, message, mandatory, limit)
             except ERRORS as error:
                 self._on_error(raw, error)
                 if self._will_recover(raw, error):
@@ -565,13 +578,19 @@ class Channel:
                     continue
                 if not self._may_be_collateral(raw, error):
                     raise
-            else:
-                return
-            async with connection._retry_lock, connection.channel() as channel:
-                channel._for_one_publish = True
-                channel.on_return = self.on_return
-                await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
-            return
+            return await self._publish_alone(message, mandatory, limit)
+
+    async def _publish_alone(
+        self, message: Content, mandatory: bool | None, limit: PublishTimeout | None
+    ) -> None:
+        connection = self._client
+        async with connection._retry_lock:
+            channel = await connection.channel()
+            channel._for_one_publish, channel.on_return = True, self.on_return
+            try:
+                await channel._publish(message, mandatory, limit)
+            finally:  # not awaited, because a frozen broker would hold up a timeout
+                connection.undoing.undo(channel.close())
 
     def _implied_mandatory(self, exchange: str, routing_key: str, record: PropertyValues) -> bool:
         """Return the value of `mandatory` for a message whose publisher has not set it."""
@@ -582,9 +601,10 @@ class Channel:
 
     async def _recreates_queue(self, error: Exception) -> bool:
         """Declare the queue of a returned message again, and return whether that succeeded."""
-        return isinstance(error, MessageReturned) and await self._lifecycle.declare_again(
-            error.exchange, error.routing_key
-        )
+        if not isinstance(error, MessageReturned):
+            return False
+        declaring = self._lifecycle.declare_again(error.exchange, error.routing_key)
+        return await self._client.undoing.finish(declaring)
 
     def _may_be_collateral(self, raw: ChannelIO, error: Exception) -> bool:
         """Return whether a publish may have failed because another call closed the channel.
@@ -601,65 +621,48 @@ class Channel:
         is_publish_error = isinstance(error, AMQPError) and error.method == "basic.publish"
         return raw.unconfirmed > 1 or not is_publish_error
 
-    async def _publish(  # noqa: PLR0913 -- as publish
-        self,
-        raw: ChannelIO,
-        exchange: str,
-        routing_key: str,
-        body: bytes,
-        properties: dict[str, Any],
-        mandatory: bool | None,
-        timeout: float | None,  # noqa: ASYNC109 -- as publish
+    async def _publish_once(  # noqa: C901, PLR0912 -- the hot path
+        self, raw: ChannelIO, message: Content, mandatory: bool | None, limit: PublishTimeout | None
     ) -> None:
         """Make one attempt to publish a message on a transport channel."""
+        exchange, routing_key, body, properties = message
         shell, lifecycle = self._shell, self._lifecycle
         publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
-        expected = returned = acked = deadline = None
+        expected = returned = number = acked = None
         if mandatory is None:
             mandatory = self._implied_mandatory(exchange, routing_key, record)
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
-            while True:
-                wait = await shell.ready(timeout, confirming)
+            while number is None:
+                await shell.ready(None, confirming)
                 try:
-                    sent = raw.publish(exchange, routing_key, body, record, mandatory, wait)
+                    sent = raw.publish(exchange, routing_key, body, record, mandatory, 0)
+                    if limit is not None:
+                        limit.on_sent()
                     number = sent if isinstance(sent, int) else await sent
-                    break
-                except PublisherBlocked as blocked:
-                    deadline = await self._wait_to_repeat(blocked, timeout, deadline)
-                    continue
+                except PublisherRefused:
+                    raise
+                except PublisherBlocked:
+                    await shell.wait_for_disk(inf)
             if not confirming:
-                await shell.published(raw, timeout)
+                await shell.published(raw)
                 if lifecycle.transaction.enabled:
                     lifecycle.transaction.record_publish(raw)
                 return
-            acked = await shell.confirmed(raw, number, timeout)
+            acked = await shell.confirmed(raw, number)
         finally:
             if expected is not None:
                 returned = publishes.finish(expected, confirmed=acked is not None)
+        if limit is not None:
+            limit.on_answered()
         if returned is not None:
             raise returned_error(returned)
         if not acked:
             error = nack_error(exchange, routing_key, number, publishes.reason_for(number))
             error._is_permanent = publishes.take_permanent_reason(number) is not None
             raise error
-
-    async def _wait_to_repeat(
-        self, blocked: PublisherBlocked, seconds: float | None, deadline: float | None
-    ) -> float:
-        """Wait to repeat a blocked publish and return its deadline, or raise `blocked`."""
-        now = asyncio.get_running_loop().time()
-        if isinstance(blocked, PublisherRefused):
-            raise blocked
-        if deadline is not None and now >= deadline:
-            # Each attempt has a timeout of 0, which the broker quotes.
-            raise type(blocked)(str(blocked).replace("after 0 s", f"after {seconds} s")) from None
-        if deadline is None:
-            deadline = inf if seconds is None else now + seconds
-        await self._shell.wait_for_disk(deadline - now)
-        return deadline
 
     @interruptible
     def _on_returned(self, returned: Returned) -> None:

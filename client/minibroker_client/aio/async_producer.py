@@ -81,7 +81,8 @@ class Producer:
                 default exchange, unless the message is a reply, and for a message that matches
                 the binding of a queue that this connection has declared. A declared queue that
                 has vanished is then declared again.
-            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            timeout: Maximum time for the whole call, in seconds, including a reconnect and the
+                confirm. The broker always has a second for its reply.
             serializer: The serializer name. Defaults to the producer's.
             compression: The compression codec. Defaults to the producer's.
             content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
@@ -111,7 +112,9 @@ class Producer:
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
+            NotPublished: The timeout expired before the message was sent. It is never sent later.
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            TimeoutError: The confirm did not arrive in time. The message may still be delivered.
             MessageNacked: In confirm mode, the broker rejected the message.
             MessageReturned: In confirm mode, a mandatory message was unroutable and the channel has
                 no `on_return` callback.

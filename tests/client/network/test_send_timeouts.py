@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import sys
 import threading
 from contextlib import suppress
 from urllib.parse import urlsplit
@@ -24,7 +23,6 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.exceptions import PublisherBlocked
 from minibroker_client.network import socket_connection
 
-from ...support.platforms import requires
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
 from ..bridge.conftest import BrokerEnd
@@ -249,16 +247,8 @@ def test_the_outbox_sends_a_message_once_although_waiting_for_it_timed_out(link)
     assert link.accepted == 1
 
 
-@pytest.fixture
-def _visible_send_progress(link):
-    if link.ssl and sys.platform != "linux":
-        pytest.skip("only Linux reports the progress of an asyncio write with TLS")
-
-
 @pytest.mark.integration
 @pytest.mark.parametrize("confirm", [False, True])
-@pytest.mark.usefixtures("_visible_send_progress")
-@requires("progress count for an asyncio write")
 def test_asyncio_publish_times_out_and_the_next_is_not_queued(link, confirm):
     async def publish():
         async with aio.connect(link.address, ssl=link.ssl) as connection:
@@ -278,8 +268,6 @@ def test_asyncio_publish_times_out_and_the_next_is_not_queued(link, confirm):
 
 
 @pytest.mark.integration
-@pytest.mark.usefixtures("_visible_send_progress")
-@requires("progress count for an asyncio write")
 def test_asyncio_close_returns_while_the_broker_is_still_frozen(link, monkeypatch):
     async def publish():
         async with aio.connect(link.address, ssl=link.ssl) as connection:
@@ -291,23 +279,6 @@ def test_asyncio_close_returns_while_the_broker_is_still_frozen(link, monkeypatc
 
     asyncio.run(publish())
     assert not link.flowing.is_set()
-
-
-@pytest.mark.sample(1)
-@pytest.mark.integration
-@pytest.mark.parametrize("link", ["amqp", "minibrokers"], indirect=True)
-@pytest.mark.parametrize("confirm", [False, True])
-def test_asyncio_slow_link_may_take_longer_than_the_timeout(link, confirm):
-    async def publish():
-        async with aio.connect(link.address, ssl=link.ssl) as connection:
-            channel = await connection.channel(confirm)
-            link.delay = 0.008
-            await channel.publish("", "q", LARGE, timeout=0.7)
-            await channel.publish("", "q", b"after", timeout=0.7)
-            link.delay = 0
-
-    asyncio.run(publish())
-    assert link.bodies() == [LARGE, b"after"]
 
 
 @plain

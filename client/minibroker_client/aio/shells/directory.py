@@ -6,10 +6,8 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.common.threads import submit
@@ -22,7 +20,6 @@ from ...network.shared_directory import (
     DirectoryProtocol,
     without_heartbeats,
 )
-from ...transport import deadlines
 from ...transport.base import Address
 from .sockets import SocketShell
 
@@ -84,15 +81,11 @@ class _DirectoryShell(SocketShell):
         await self._loop.create_connection(lambda: self, sock=sock)
 
     async def wait_for_disk(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == inf else seconds):
-                await self.perform(self.protocol.when_unblocked())
+        await self.perform(self.protocol.when_unblocked())
 
-    async def published(self, channel: ProtocolChannel, stall_timeout: float | None = None) -> None:
-        if stall_timeout == 0:
-            stall_timeout = deadlines.REPLY_GRACE
-        await self.sent(stall_timeout)
-        await cast("DirectoryChannel", channel).round_trip(stall_timeout)
+    async def published(self, channel: ProtocolChannel) -> None:
+        await super().published(channel)
+        await cast("DirectoryChannel", channel).round_trip()
 
     def settled(self, channel: ProtocolChannel) -> Awaitable[None]:
         return _Stored(cast("DirectoryChannel", channel))

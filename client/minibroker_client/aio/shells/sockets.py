@@ -27,12 +27,10 @@ from ...network.dialling import (
 from ...network.nonblocking import readable
 from ...network.password_calls import token_refresh_for
 from ...network.protocol.deliveries import SocketDelivery
-from ...network.protocol.shell import PendingAnswer, because_blocked, stall_error
-from ...transport import deadlines
+from ...network.protocol.shell import PendingAnswer, because_blocked
 from ...transport.base import Address, Listener
 from ...transport.steps import MaybeAwaitable
 from .base import AsyncShell
-from .stalls import unless_stalled
 
 if TYPE_CHECKING:
     from ...network.protocol.channel import ProtocolChannel
@@ -280,11 +278,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         if self._events_left >= 0:
             self._reading.set_undispatched(False)
 
-    async def ready(
-        self,
-        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
-        confirming: bool,
-    ) -> float:
+    async def ready(self, _timeout: None, confirming: bool, /) -> None:
         """Wait until the broker accepts publishes and the socket is writable.
 
         Without confirms, a message sent to a broker that has disconnected would be lost silently,
@@ -299,23 +293,13 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         if protocol.blocked is not None and not (
             protocol.directory_is_full or protocol.admits_caller()
         ):
-            try:
-                async with asyncio.timeout(timeout):
-                    await self.perform(self.protocol.when_unblocked())
-            except TimeoutError:
-                text = f"the broker is blocking publishers: {self.protocol.blocked}"
-                raise exceptions.PublisherBlocked(text) from None
+            await self.perform(protocol.when_unblocked())
         if not self._writable.is_set():
-            writable = self._writable.wait()
-            await (unless_stalled(writable, self, timeout, None) if timeout else writable)
-        return 0
+            await self._writable.wait()
 
-    async def sent(self, stall_timeout: float | None = None) -> None:
+    async def published(self, channel: ProtocolChannel) -> None:
         """Wait until all output has been passed to the operating system."""
         assert self.transport is not None
-        if stall_timeout and self.transport.get_write_buffer_size():
-            await unless_stalled(self.sent(None), self, stall_timeout, 0)
-            return
         while not self.protocol.closed and self.transport.get_write_buffer_size():
             if self._writable.is_set():
                 await asyncio.sleep(0)
@@ -323,19 +307,11 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
                 await self._writable.wait()
         self.protocol.ensure_open()
 
-    async def confirmed(
-        self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
-    ) -> bool:
+    async def confirmed(self, channel: ProtocolChannel, number: int) -> bool:
         """Wait for the confirm of a publish; see `AsyncShell.confirmed`."""
         if not channel.publish_tracker.is_pending(number):
             return channel.publish_tracker.take(number)
-        if stall_timeout is None:
-            confirm = channel.confirmed(number)
-        else:
-            confirm = self._confirmed_while_reading(channel, number, stall_timeout)
-        if stall_timeout:
-            confirm = unless_stalled(confirm, self, stall_timeout, number)
-        acked: bool = await confirm
+        acked: bool = await channel.confirmed(number)
         return acked
 
     def when_confirmed(
@@ -351,20 +327,6 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         self._reading.add_waiters(1)
         channel.publish_tracker.when_confirmed(number, done)
         return True
-
-    async def _confirmed_while_reading(
-        self, channel: ProtocolChannel, number: int, seconds: float
-    ) -> Any:
-        """Wait for a confirm, and check every `seconds` that the broker is still reading."""
-        confirm: Answer = channel.confirmed(number, seconds or deadlines.REPLY_GRACE)
-        while True:
-            with suppress(TimeoutError):
-                return await confirm
-            try:
-                await channel.probe()
-            except TimeoutError, exceptions.RecoverableConnectionError:
-                if not confirm.pending.done:
-                    raise stall_error(seconds, number, self.blocked) from None
 
     def hold(self, held: bool) -> None:
         """Stop or resume reading from the socket."""
@@ -411,7 +373,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         return True
 
     def wait_until_sent(self) -> None:
-        """Write the pending output without blocking. `sent` waits for any that was buffered."""
+        """Write the pending output without blocking. `published` waits for the rest."""
         self._flush()
 
     @property
@@ -420,7 +382,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         return not self._writable.is_set()
 
     def send_unless_stalled(self, timeout: float) -> bool:
-        """Write the pending output without blocking. `ready` enforces the timeout instead."""
+        """Write the pending output without blocking. `PublishTimeout` limits the wait instead."""
         self._flush()
         return True
 

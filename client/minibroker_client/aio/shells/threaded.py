@@ -20,11 +20,9 @@ from minibroker.common.green import join_thread
 from minibroker.common.threads import submit
 from minibroker.wire.amqp import spec
 
-from ...backends.core.deadlines import NO_RESPONSE
 from ...exceptions import ConnectionLost, MiniBrokerClientError, RecoverableConnectionError
 from ...remote.driver import Features, SupportsCountLimit
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
-from ...transport.publishes import PublishTracker
 from ...transport.steps import MaybeAwaitable
 from .base import AsyncShell
 from .call_queue import CALL, GET, SEND, CallQueue
@@ -102,23 +100,10 @@ class ThreadedChannel:
     ) -> Awaitable[int]:
         """Publish a message, in one batch with the other publishes that wait for the thread.
 
-        A positive `timeout` limits the wait for the backend, and so for the confirm. After a
-        `TimeoutError`, the message is still stored if the thread had already started to send it.
+        `timeout` is ignored. Cancel the result instead, which skips a publish that has not begun.
         """
         publish = partial(self.raw.publish, exchange, routing_key, body, properties, mandatory)
-        if timeout:
-            return self._publish_within(timeout, publish)
         return self._shell.send(publish)
-
-    async def _publish_within(self, seconds: float, publish: Callable[[], int]) -> int:
-        try:
-            async with asyncio.timeout(seconds):
-                number = await self._shell.send(publish)
-                if self._shell.is_unsent(self.publish_tracker, number):
-                    await self._shell.call(partial(self.raw.flush, "basic.publish"))
-        except TimeoutError:
-            raise TimeoutError(NO_RESPONSE) from None
-        return number
 
     def consume(
         self,
@@ -404,34 +389,17 @@ class ThreadedShell(AsyncShell[ThreadedChannel]):
 
     # -- Publishing
 
-    async def ready(
-        self,
-        timeout: float | None,  # noqa: ASYNC109 -- as `Channel.publish`
-        confirming: bool,
-    ) -> float | None:
-        """Return `timeout` for the channel's `publish`. A backend never blocks publishers."""
-        return timeout
-
-    async def sent(self, stall_timeout: float | None = None) -> None:
-        """Return immediately, because an unconfirmed `publish` completes only once it is sent."""
-
-    async def confirmed(
-        self, channel: ThreadedChannel, number: int, stall_timeout: float | None = None
-    ) -> bool:
+    async def confirmed(self, channel: ThreadedChannel, number: int) -> bool:
         """Send the batch that holds a publish, and return its confirm."""
         confirms = channel.raw.publish_tracker
-        if self.is_unsent(confirms, number):
+        if confirms.is_pending(number):
+            self._poll()  # the confirm may already be queued
+        if confirms.is_pending(number):
             await self.call(partial(channel.raw.flush, "basic.publish"))
             self._poll()
         if confirms.is_pending(number):
             raise RecoverableConnectionError("the connection is closed", "basic.publish")
         return confirms.take(number)
-
-    def is_unsent(self, confirms: PublishTracker, number: int) -> bool:
-        """Return whether a publish in confirm mode is still waiting in a batch."""
-        if confirms.is_pending(number):
-            self._poll()  # the confirm may already be queued
-        return confirms.is_pending(number)
 
     # -- Closing
 
