@@ -27,6 +27,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from minibroker.common.descriptors import raise_open_file_limit
+from minibroker_client.transport import declaration_scope
 
 from .support import load_balancing, quiet_reports, socket_leaks, tiers
 from .support.budgets import Budgets
@@ -142,6 +143,19 @@ def _restore_root_logger() -> Iterator[None]:
     if root.level != level:  # `setLevel` clears the cache of every logger
         root.setLevel(level)
     root.handlers[:] = handlers
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _skip_binding_waits() -> Iterator[None]:
+    """Keep a new binding on SQS or Service Bus from taking five seconds in this process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(declaration_scope, "sleep", lambda _: None)
+        patch.setattr(declaration_scope, "async_sleep", _return_at_once)
+        yield
+
+
+async def _return_at_once(_: float) -> None:
+    pass
 
 
 @pytest.fixture(autouse=True)

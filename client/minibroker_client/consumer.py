@@ -28,6 +28,7 @@ from .queue import Queue
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
+from .transport.declaration_scope import declaring
 from .transport.steps import run
 
 if TYPE_CHECKING:
@@ -199,8 +200,9 @@ class Consumer:
 
     def declare(self) -> None:
         """Declare the consumer's queues with their exchanges and bindings."""
-        for queue in self._queues.values():
-            queue.declare()
+        with declaring():
+            for queue in self._queues.values():
+                queue.declare()
         # Re-index: server-named queues now have names.
         self._queues = _by_name(self._queues.values())
 

@@ -18,6 +18,7 @@ from .serialization import prepare_accept_content
 from .settings.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Declared
+from .transport.declaration_scope import declaring
 
 
 class Queue(Entity):
@@ -164,11 +165,12 @@ class Queue(Entity):
         if isinstance(self.dead_letter_exchange, Exchange):
             self.dead_letter_exchange.declare(channel=target)
         self.queue_declare(channel=target)
-        if self.exchange is not None and self.exchange.name:
-            self.queue_bind(channel=target)
-        for each in self.bindings:
-            each.declare(target)
-            each.bind(self, channel=target)
+        with declaring():
+            if self.exchange is not None and self.exchange.name:
+                self.queue_bind(channel=target)
+            for each in self.bindings:
+                each.declare(target)
+                each.bind(self, channel=target)
         return self.name
 
     def queue_declare(

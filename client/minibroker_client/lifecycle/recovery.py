@@ -22,6 +22,7 @@ from ..exceptions import (
     ResourceLocked,
 )
 from ..transport.base import Listener, name_of
+from ..transport.declaration_scope import without_waiting
 from ..transport.steps import ChannelIO, ChannelSource, resolve
 from .consumers import MAX_REDECLARATIONS, StartedConsumer
 from .reply_texts import is_queue_unavailable
@@ -229,7 +230,8 @@ class Replay:
         if self._channel is None:
             self._channel = await resolve(self._transport.channel(Listener()))
         try:
-            return await resolve(self._channel.call(method))
+            with without_waiting():
+                return await resolve(self._channel.call(method))
         except ChannelException as error:
             self._channel = None
             if isinstance(method, spec.QueueDeclare) and is_queue_unavailable(error):

@@ -63,16 +63,6 @@ def test_a_declaration_recreates_a_queue_that_an_operator_deleted(backend):
     assert backend.get(jobs).payload == "job"
 
 
-def test_the_next_publish_uses_another_clients_new_binding(backend):
-    publisher, events = backend.connect(), Exchange("events", type="fanout")
-    if backend_of(publisher).driver.features.billed_polling:
-        pytest.skip("each check of the bindings would be charged for")
-    declared(publisher, "first", events)
-    late = declared(backend.connect(), "late", events)
-    publisher.Producer().publish("event", exchange="events")
-    assert backend.get(late).payload == "event"
-
-
 def test_a_consumer_recovers_after_the_backend_has_lost_everything(backend):
     worker = backend.connect(**RECOVER)
     _, bodies = consume(worker, Queue("jobs"))

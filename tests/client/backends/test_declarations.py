@@ -372,6 +372,42 @@ def test_a_publisher_checks_for_new_bindings_each_time_unless_that_is_billed(
     assert client.driver.backend.bodies("late") == late
 
 
+def test_a_batch_reaches_a_queue_that_was_bound_after_its_first_publish(
+    open_client: OpenClient,
+) -> None:
+    other, client = open_client(PERIODIC_REFRESH), open_client(PERIODIC_REFRESH)
+    client.driver.returns_version = False
+    other.channel.call(ExchangeDeclare("e", "fanout"))
+    other.channel.call(QueueDeclare("q"))
+    other.channel.call(QueueDeclare("late"))
+    other.channel.call(QueueBind("q", "e"))
+    client.confirm()
+    record = client.channel.properties({})
+    client.channel.publish("e", "", b"1", record)
+    other.channel.call(QueueBind("late", "e"))
+    client.channel.publish("e", "", b"2", record)
+    client.channel.wait_for_confirms()
+    assert b"2" in client.driver.backend.bodies("late")
+
+
+def test_a_dead_letter_is_not_routed_by_an_expired_cache(
+    open_client: OpenClient, clock: Clock
+) -> None:
+    features = replace(PERIODIC_REFRESH, billed_polling=True)
+    other, client = open_client(features), open_client(features)
+    client.driver.returns_version = False
+    other.channel.call(ExchangeDeclare("e", "fanout"))
+    other.channel.call(QueueDeclare("q", arguments={"x-dead-letter-exchange": "e"}))
+    other.channel.call(QueueDeclare("dead"))
+    other.channel.call(QueueDeclare("late"))
+    other.channel.call(QueueBind("dead", "e"))
+    client.hold(1)
+    other.channel.call(QueueBind("late", "e"))
+    clock.seconds += features.refresh
+    client.channel.reject(1, requeue=False)
+    assert client.driver.backend.bodies("late") == [b"0"]
+
+
 def test_looking_up_routes_has_no_side_effects(client: FakeClient) -> None:
     client.channel.call(
         ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"})

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from minibroker.common.signals import reraise_interrupt
 from minibroker.errors import NotFound
 from minibroker.model.channel import Channel
 from minibroker.model.message import Message
@@ -21,12 +23,15 @@ from minibroker.wire.amqp import spec
 from ... import exceptions
 from ...local.model_connection import ModelConnection
 from ...transport.base import Arguments, Fetched, Listener, TransportChannel, UnknownCount, name_of
-from .deadlines import TimedCalls
-from .publishing import PublishingChannel
+from ...transport.deadlines import REPLY_GRACE
+from ...transport.declaration_scope import declaring
+from .deadlines import Deadline, TimedCalls
+from .publishing import NOT_PUBLISHED, PublishingChannel
 from .queue import BackendQueue
 from .stored_queue import BackendEntry
 from .unsupported import check_consumer, check_levels, check_queue, check_temporary
 
+DECLARATIONS = spec.ExchangeDeclare, spec.ExchangeBind, spec.QueueDeclare, spec.QueueBind
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
@@ -56,6 +61,20 @@ class BackendChannel(PublishingChannel):
 
     def call(self, method: spec.MethodRecord) -> Any:
         """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
+        if not isinstance(method, DECLARATIONS):
+            return self._execute(method)
+        with declaring() as scope:
+            seconds = scope.time_left()
+            if seconds is None or not self._timed_calls.usable():
+                return self._execute(method)
+            execute = partial(copy_context().run, self._execute, method)
+            try:
+                return self._timed_calls.run(execute, Deadline(max(seconds, REPLY_GRACE)))
+            except TimeoutError:
+                reraise_interrupt()
+                raise exceptions.NotPublished(NOT_PUBLISHED) from None
+
+    def _execute(self, method: spec.MethodRecord) -> Any:
         if isinstance(method, TOPOLOGY_METHODS):
             self.refresh_topology(name_of(method))
         if isinstance(method, spec.QueueDeclare) and not method.passive:
@@ -254,8 +273,9 @@ class BackendChannel(PublishingChannel):
         self._raise_if_lost(lost)
 
     def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:
-        """Return whether the cached topology can route the dead letters for these deliveries."""
+        """Return whether the cached topology is fresh enough and can route these dead letters."""
         unacked = self.inner._unacked
+        is_stale = self._polls_topology and self.backend.topology.is_stale()
         with self.backend.lock:
             for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
                 entry = unacked.get(each)
@@ -266,7 +286,7 @@ class BackendChannel(PublishingChannel):
                     key, message = settings.dead_letter_routing_key, entry.message
                     key = message.routing_key if key is None else key
                     letter = Message(settings.dead_letter_exchange, key, message.properties, b"")
-                    if not self.backend.topology.routes(letter):
+                    if is_stale or not self.backend.topology.routes(letter):
                         return False
         return True
 

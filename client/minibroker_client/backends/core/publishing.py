@@ -59,7 +59,7 @@ class PublishingChannel(MemoryChannel):
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
         self._misses_deletions = not features.reports_deleted_queues
-        self._checks_bindings = self._polls_topology and not features.billed_polling
+        self._checks_bindings = self.backend.topology.checks_bindings
         self._timed_calls = timed_calls
         self._last_timed = LastTimedPublish()
 

@@ -8,7 +8,13 @@ from typing import Any
 
 from minibroker.model.message import Message
 
-from ...remote.driver import CountingTopologyStore, DriverError, PolledTopologyStore, TopologyStore
+from ...remote.driver import (
+    CountingTopologyStore,
+    DatedTopologyStore,
+    DriverError,
+    PolledTopologyStore,
+    TopologyStore,
+)
 from .calls import DriverCalls
 from .topology import LocalTopology
 
@@ -36,6 +42,11 @@ class TopologyCache:
         self.version: object = None
         """The version of the cached topology."""
         self._refreshed_at = 0.0
+        features = self._driver.features
+        self.checks_bindings = features.refresh > 0 and (
+            self.is_local or not features.billed_polling
+        )
+        """Whether a publisher reads the version with each batch that it sends to an exchange."""
 
     @property
     def store(self) -> TopologyStore:
@@ -49,7 +60,7 @@ class TopologyCache:
 
     @property
     def age(self) -> float:
-        """The seconds since the latest refresh."""
+        """The seconds since the latest refresh began."""
         return time.monotonic() - self._refreshed_at
 
     def is_stale(self) -> bool:
@@ -61,7 +72,7 @@ class TopologyCache:
         if not force and not self.is_stale():
             return
         with self._calls.lock:
-            store = self.store
+            store, started = self.store, time.monotonic()
             if not force and isinstance(store, PolledTopologyStore):
                 version = self._calls.call(store.poll_version)
             else:
@@ -70,17 +81,28 @@ class TopologyCache:
                 self._flush_puts()  # it also adds the queues that the old topology lacked
             if version is None or version != self.version:
                 self.load(version)
-            self._refreshed_at = time.monotonic()
+            self._refreshed_at = started
 
     def try_refresh(self) -> None:
         """Refresh the topology, unless the backend is unreachable. Requires the lock."""
+        started = time.monotonic()
         try:
             version = self.store.version()
         except DriverError:  # if the failure lasts, the application's next call raises it
             return
         if version is None or version != self.version:
             self.refresh(True)
-        self._refreshed_at = time.monotonic()
+        self._refreshed_at = started
+
+    def delay_of_binding(self, key: str, is_new: bool) -> float:
+        """Return the seconds for which other clients may still publish without a stored binding."""
+        store = self.store
+        longest = 0.0 if self.checks_bindings else self._driver.features.refresh
+        if is_new:
+            return longest
+        if not isinstance(store, DatedTopologyStore):
+            return 0.0
+        return min(longest - store.age_of(key), longest)  # the age is by another clock
 
     def load(self, version: object) -> None:
         """Load the topology from the backend. `version` must have been read before this call."""

@@ -32,6 +32,7 @@ from minibroker.wire.fields import Table
 from minibroker.wire.properties import X_DELAY, parse_delay
 
 from ...remote.driver import QueueInfo
+from ...transport.declaration_scope import wait_at_end
 from .coexistence import Coexistence
 from .priority_levels import level_names
 from .queue import BackendQueue, QueueUsage
@@ -318,7 +319,10 @@ class BackendVHost(VHost):
             binding = BindingEntry(
                 source.name, to_exchange, destination.name, routing_key, dict(arguments)
             )
-            self.store_entry(binding_key(binding), "")
+            key = binding_key(binding)
+            is_new = key not in self.topology_entries
+            self.store_entry(key, "")
+            wait_at_end(self.topology.delay_of_binding(key, is_new))
         super().bind(source, destination, routing_key, arguments)
 
     def unbind(

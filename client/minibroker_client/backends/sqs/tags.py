@@ -63,6 +63,8 @@ class TopologyTags:
         """The time of each change in the log that was applied to `_tags`, by ID."""
         self._lagging: dict[tuple[int, str], tuple[str | None, int]] = {}
         """The value and write time of each tag that ListQueueTags may not show yet."""
+        self._written_at: dict[str, int] = {}
+        """The write time of each tag that this client has written or seen in the change log."""
         self._other_changes = self._own_changes = 0
         self._read_at = self._checked_at = -math.inf
         self._checks = 0
@@ -109,6 +111,10 @@ class TopologyTags:
             self._write(index, parts)
             self._own_changes += 1
             return value
+
+    def age_of(self, key: str) -> float:
+        """Return the seconds since an entry was added, if the change log has shown that."""
+        return (wall_clock() - self._written_at.get(f"{_key_digest(key)}.0", -math.inf)) / 1000
 
     def create_queues(self, count: int) -> None:
         """Create the first `count` topology queues, unless they are known to exist."""
@@ -174,6 +180,10 @@ class TopologyTags:
     def _apply(self, change: Change) -> None:
         for tag, value in change.tags.items():
             _set_tag(self._tags[change.queue], tag, value)
+            if value is None:
+                self._written_at.pop(tag, None)
+            else:
+                self._written_at[tag] = change.time
             if change.lagging or (change.queue, tag) in self._lagging:
                 self._lagging[change.queue, tag] = value, change.time
 

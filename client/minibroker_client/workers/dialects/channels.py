@@ -12,6 +12,7 @@ from minibroker.wire.amqp import spec
 from ...exceptions import AccessRefused
 from ...settings.parameters import Parameters
 from ...transport.base import Arguments, Declared
+from ...transport.declaration_scope import declaring
 from ...transport.property_records import to_field_table
 from ..messages.publishing import Headers, TrackedMessage
 
@@ -61,8 +62,9 @@ class Channels(ABC):
 
     async def bind(self, *bindings: spec.QueueBind) -> None:
         """Bind queues to exchanges, in order."""
-        for each in bindings:
-            await self.call(each)
+        with declaring():
+            for each in bindings:
+                await self.call(each)
 
     async def raise_if_missing(self, queue: str) -> None:
         """Raise `NotFound` if a queue does not exist."""

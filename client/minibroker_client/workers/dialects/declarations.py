@@ -67,6 +67,7 @@ async def _declare_with_bindings(pool: Channels, queue: Queue, defaults: dict[st
         auto_delete=queue.auto_delete, arguments=defaults | (queue._arguments() or {}),
     )  # fmt: skip
     own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
+    bindings = []
     for each in (own, *queue.bindings):
         exchange = each.exchange
         if exchange is None or not exchange.name:
@@ -77,4 +78,6 @@ async def _declare_with_bindings(pool: Channels, queue: Queue, defaults: dict[st
                 durable=exchange.durable, auto_delete=exchange.auto_delete,
             )  # fmt: skip
         table = to_field_table(each.arguments)
-        await pool.bind(QueueBind(queue.name, exchange.name, each.routing_key, arguments=table))
+        bindings.append(QueueBind(queue.name, exchange.name, each.routing_key, arguments=table))
+    if bindings:
+        await pool.bind(*bindings)

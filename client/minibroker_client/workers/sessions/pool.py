@@ -13,6 +13,7 @@ from minibroker.wire.amqp import spec
 
 from ...aio.async_channel import ERRORS, Channel
 from ...aio.async_connection import Connection
+from ...transport.declaration_scope import async_declaring
 from ...transport.steps import TRANSPORT_ERRORS, SocketChannel
 from ..dialects.channels import MAX_POOLED_CHANNELS, Channels
 from ..messages.publishing import Headers, TrackedMessage, publish_batch
@@ -48,7 +49,8 @@ class ChannelPool(Channels):
     async def bind(self, *bindings: spec.QueueBind) -> None:
         """Bind queues to exchanges, in order. Over a socket, that takes one round trip."""
         if not self.shell.uses_socket:
-            await super().bind(*bindings)
+            async with async_declaring():
+                await super().bind(*bindings)
             return
         async with self.channel() as channel:
             socket = cast("SocketChannel", channel._transport.socket_channel)

@@ -13,6 +13,7 @@ from ...aio.async_channel import Channel
 from ...aio.async_message import IncomingMessage
 from ...lifecycle.trace_hooks import Untraced
 from ...transport.base import Arguments
+from ...transport.declaration_scope import async_declaring
 from ...transport.steps import TRANSPORT_ERRORS
 from ..common import NoRoomForQueue, logger
 from ..dialects.reply_texts import explain_consumer_loss
@@ -161,7 +162,9 @@ class Consumers:
     async def _attempt(self, session: Session) -> None:
         session.on_consuming()
         try:
-            await session.shell.start_consumers(self._start_missing(session), self._is_restoring)
+            async with async_declaring():
+                start = self._start_missing(session)
+                await session.shell.start_consumers(start, self._is_restoring)
         except TRANSPORT_ERRORS:
             # If only the first fetch has failed, the worker has started and `keep_alive` retries.
             if self._is_restoring or not all(each.lost for each in self.subscriptions):
