@@ -24,6 +24,7 @@ from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import NotFound, NotSupported, PreconditionFailed
 from ..transport.base import ClientChannel, ClientConnection, Listener
+from ..transport.declaration_scope import declaring
 from ..transport.property_records import to_field_table
 from .link import BridgeLink, LinkError, sides_to_declare
 from .locations import locations_of
@@ -152,8 +153,9 @@ def _rebind(
         )
     for exchange in link.bindings:
         _ensure_exchange(connection, exchange)
-    for exchange, key in sorted(wanted):
-        channel.call(QueueBind(link.queue, exchange, key))
+    with declaring():
+        for exchange, key in sorted(wanted):
+            channel.call(QueueBind(link.queue, exchange, key))
     for exchange, key in removed:
         channel.call(QueueUnbind(link.queue, exchange, key))
         logger.info("bridge %s: removed the binding %r from exchange %r", link.name, key, exchange)

@@ -20,6 +20,7 @@ from minibroker.wire.properties import PERSISTENT
 
 from ..exceptions import AccessRefused, MessageNacked, NotFound
 from ..transport.base import ClientChannel, ClientConnection, Listener
+from ..transport.declaration_scope import without_waiting
 
 SUFFIX = ".minibroker-bindings"
 WRITE_TIMEOUT = 10.0
@@ -96,7 +97,8 @@ class QueuedNotes:
         try:
             channel.call(QueueDeclare(name, durable=True, arguments={"x-queue-type": "classic"}))
             channel.call(ExchangeDeclare(name, "direct", durable=True))
-            channel.call(QueueBind(name, name, name))
+            with without_waiting():  # only this channel publishes to the exchange
+                channel.call(QueueBind(name, name, name))
         except AccessRefused as error:
             raise AccessRefused(
                 f"a link with bindings records them in a queue and an exchange named {name!r}; "
