@@ -10,10 +10,12 @@ import redis
 
 from minibroker_client import Connection
 from minibroker_client.backends.redis.cluster import slot_owner, with_hash_tag
+from minibroker_client.exceptions import PublisherRefused
 
 from ....support.ports import free_ports
 from ....support.servers.backends import RedisServer
 from ....support.waiting import wait_until
+from ..conformance import backend_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -106,3 +108,19 @@ def test_the_slot_owner_is_found_when_redis_py_raises_a_plain_moved_error() -> N
 
     found = slot_owner(redis, SimpleNamespace(get=get), "key", ("localhost", 1))
     assert found == ("127.0.0.1", 22104)
+
+
+def test_only_the_eviction_policy_of_the_queues_shard_counts(cluster: list[Node]) -> None:
+    redis, refusals = pytest.importorskip("redis"), []
+    for node in cluster:
+        with redis.Redis(node.host, node.port) as admin, Connection(cluster[0].url) as connection:
+            admin.config_set("maxmemory-policy", "allkeys-lru")
+            admin.config_set("maxmemory", "1gb")
+            try:
+                connection.SimpleQueue("evicted").put("hello")
+            except PublisherRefused:
+                refusals.append(node.port)
+            finally:
+                admin.config_set("maxmemory", 0)
+            master = backend_of(connection).driver._master.node
+    assert refusals == [master[1]]
