@@ -9,6 +9,7 @@ outcomes  what happens to a confirmed, rejected or returned message
 refusals  the messages that stay in an outbox for a retry
 exiting   waiting for in-memory buffers when the process exits
 expiry    the remaining TTL of a stored message
+dead_letters  whether the broker would dead-letter an expired message
 store     the stored messages of one connection
 spool     an outbox directory and its format
 offline   a stand-in channel for the time when the broker is unreachable

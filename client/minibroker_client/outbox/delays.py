@@ -29,19 +29,18 @@ class Delays:
             return self._leads_to_delayed(message.exchange)
         return self._checked.result(message.exchange) or False
 
-    def is_check_due(self, message: StoredMessage | None) -> bool:
+    def is_check_due(self, message: StoredMessage) -> bool:
         """Return whether the type of a message's exchange must be checked before it is sent."""
         return (
-            message is not None
-            and self._has_delay(message)
+            self._has_delay(message)
             and message.exchange not in self._session.topology.exchanges
             and self._checked.is_check_due(message.exchange, self._clock.monotonic())
         )
 
-    async def check(self, messages: Iterable[StoredMessage | None]) -> None:
+    async def check(self, messages: Iterable[StoredMessage]) -> None:
         """Make the checks that are due for some messages. Raises if the connection fails."""
         for message in messages:
-            if message is not None and self.is_check_due(message):
+            if self.is_check_due(message):
                 connection = self._host.transport(self._session)
                 await self._checked.check(connection, message.exchange, self._clock.monotonic)
 

@@ -13,6 +13,10 @@ from .spool import StoredMessage
 
 EARLIEST_VALID_TIME = 1_577_836_800.0
 """The start of 2020. An earlier timestamp means that the device's clock had not been set."""
+SENDING_TIME = 1.0
+"""Seconds that storing and sending a message may take while the broker is up. A shorter TTL does
+not end during that time, because a waiting consumer would receive the message without a buffer.
+"""
 
 
 @dataclass(slots=True)
@@ -23,12 +27,18 @@ class Clock:
     monotonic: Callable[[], float] = real_time.monotonic
 
 
-def with_remaining_ttl(message: StoredMessage, clock: Clock) -> dict[str, Any] | None:
-    """Return a message's properties with its `expiration` reduced, or `None` if it has expired."""
-    ttl = int(message.properties["expiration"])
-    remaining = ttl - round(_age(message, clock) * 1000)
-    if remaining <= 0 < ttl:
-        return None
+def has_expired(message: StoredMessage, clock: Clock, has_waited: bool, within: float = 0) -> bool:
+    """Return whether a message's TTL has ended, or will end `within` some seconds.
+
+    `has_waited` is whether the message has waited through an outage.
+    """
+    ttl = int(message.properties["expiration"]) / 1000
+    return _age(message, clock) + within >= (ttl if has_waited else max(ttl, SENDING_TIME))
+
+
+def with_remaining_ttl(message: StoredMessage, clock: Clock) -> dict[str, Any]:
+    """Return a message's properties with its `expiration` reduced, at most to 0."""
+    remaining = int(message.properties["expiration"]) - round(_age(message, clock) * 1000)
     return {**message.properties, "expiration": str(max(remaining, 0))}
 
 

@@ -39,6 +39,11 @@ class Publisher(Protocol):
 class Waiter(Protocol):
     """A publish call that is waiting for the outcome of its own message."""
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the call has neither returned nor been cancelled."""
+        ...
+
     def claim(self, error: Exception) -> bool:
         """Return whether the call will report an error. The message then leaves the store."""
         ...

@@ -1,12 +1,14 @@
 """The handling of buffered messages that the broker has confirmed, rejected or returned.
 
 An in-memory buffer reports a rejected message to the application and discards it. An outbox is
-responsible for a message until it reaches a queue, so a rejected or unroutable message stays in it
-and is retried.
+responsible for a message until it reaches a queue, so a rejected or returned message stays in it
+and is retried. Both retry an unroutable event only if it has waited through an outage, after which
+its subscribers may not be back yet. Any other event is not mandatory, so the broker drops it.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Sequence
 from operator import attrgetter
@@ -16,6 +18,7 @@ from ..exceptions import (
     AccessRefused,
     ChannelException,
     FailedMessage,
+    MessageExpired,
     MessageNacked,
     MiniBrokerClientError,
     OperationalError,
@@ -31,12 +34,15 @@ from .refusals import Refusals
 from .spool import StoredMessage
 from .store import MessageStore
 
+logger = logging.getLogger(__name__)
 MAX_NOTES = 10
 """The number of further failures that a combined error describes."""
+MAX_EXPIRED = 1000
+"""The number of expired messages that an error lists. A program may never wait for confirms."""
 
 
 def describe(state: Literal["rejected", "unknown"], message: StoredMessage) -> FailedMessage:
-    """Describe a message that an in-memory buffer has dropped, for `failed_messages`."""
+    """Describe a message that the buffer has dropped, for `failed_messages`."""
     return failed_message(state, *message[:3], checked_record(message.properties))
 
 
@@ -72,11 +78,26 @@ class Outcomes:
         """The messages whose nack has not been raised yet, each with the reason, by key."""
         self._errors: dict[int, Exception] = {}
         """The other errors that have not been raised yet, by key."""
+        self._expired: list[StoredMessage] = []
+        self._expired_count = 0
+        """The number of expired messages since the last `MessageExpired`."""
+        self._waited_up_to = 0
+        """The highest key of a message that has waited through an outage."""
         self._returns: deque[tuple[int, Publisher, Returned, StoredMessage]] = deque()
         """The returned mandatory messages that have not been reported yet."""
         self._waiters: dict[int, Waiter] = {}
         self.doubtful: set[int] = set()
         """The keys of the messages with a delay that an exchange of unknown type has returned."""
+
+    def on_reconnected(self) -> None:
+        """Record that the stored messages have waited, unless their publish is still running."""
+        running = {key for key, each in self._waiters.items() if each.is_waiting}
+        waited = [key for key, _ in self._store.pending() if key not in running]
+        self._waited_up_to = max([self._waited_up_to, *waited])
+
+    def has_waited(self, key: int) -> bool:
+        """Return whether a message has waited through an outage, or for a restart."""
+        return key <= self._waited_up_to or key in self._store.adopted
 
     def set_waiter(self, key: int, waiter: Waiter) -> None:
         """Record the call that is notified of a message's first outcome."""
@@ -155,18 +176,27 @@ class Outcomes:
         is_handled = channel is not None and channel.has_return_callbacks
         if channel is not None and (is_handled or self._should_report(key)):
             self._returns.append((key, channel, returned, message))
-        if self._store.is_durable:
+        if self._store.is_durable or not message.mandatory:
             reason = f"the message is unroutable ({returned.reply_text})"
-            now, optional = (
-                self._clock.monotonic(),
-                bool(message.exchange and not message.mandatory),
-            )
+            now, optional = self._clock.monotonic(), message.is_event
             self.refusals.add(
                 key, message, reason, changes, now, optional=optional, quiet=is_handled
             )
             self._release_waiter(key)
         else:
             self.remove(key)
+
+    def on_expired(self, key: int, message: StoredMessage) -> None:
+        """Remove and report a message that has expired, and that cannot be dead-lettered."""
+        if key in self._waiters and self._pass_to_waiter(key, _expiry_error([message], 1)):
+            return
+        if not self.refusals.is_optional(key):  # the broker would have dropped that one anyway
+            if not self._expired:
+                logger.warning("%s", _expiry_error([message], 1))
+            if len(self._expired) < MAX_EXPIRED:
+                self._expired.append(message)
+            self._expired_count += 1
+        self.remove(key)
 
     def on_missing_exchange(self, exchange: str, error: Exception, changes: int) -> None:
         """Mark all outbox messages for a missing exchange as refused, without publishing each."""
@@ -199,20 +229,23 @@ class Outcomes:
     def report(self, waited: bool) -> None:
         """Run the return callbacks and raise the oldest failure, in an application thread.
 
-        A failed message in an outbox is not lost, so its error is raised only if the caller has
-        `waited` for confirms.
+        An outbox raises only if the caller has `waited` for confirms.
         """
         if self._returns:
             self.dispatch_returns()
-        if (self._nacked or self._errors) and (waited or not self._store.is_durable):
+        if self._has_failures and (waited or not self._store.is_durable):
             with self._host.lock:
                 if (error := self.take_failure()) is not None:
                     raise error
 
     @property
+    def _has_failures(self) -> bool:
+        return bool(self._nacked or self._errors or self._expired)
+
+    @property
     def has_unreported(self) -> bool:
         """Whether a failure has not been raised or passed to a callback yet."""
-        return bool(self._returns or self._nacked or self._errors)
+        return bool(self._returns) or self._has_failures
 
     def dispatch_returns(self) -> None:
         """Pass the returned messages to their callbacks. Those without one become failures."""
@@ -236,7 +269,7 @@ class Outcomes:
         return list(iter(self.take_failure, None))
 
     def take_failure(self) -> Exception | None:
-        """Remove and return one error for all nacks, or else the oldest other error."""
+        """Remove and return one error for all nacks, the oldest other error, or the expiries."""
         nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
             first, reason = nacked[0]
@@ -247,4 +280,17 @@ class Outcomes:
             return self._naming(
                 MessageNacked(with_reason(text, reason)), [each for each, _ in nacked]
             )
-        return self._errors.pop(next(iter(self._errors))) if self._errors else None
+        return self._errors.pop(next(iter(self._errors))) if self._errors else self.take_expired()
+
+    def take_expired(self) -> MessageExpired | None:
+        """Remove and return one error for all expired messages."""
+        expired, count = self._expired, self._expired_count
+        self._expired, self._expired_count = [], 0
+        return _expiry_error(expired, count) if expired else None
+
+
+def _expiry_error(messages: list[StoredMessage], count: int) -> MessageExpired:
+    error = MessageExpired(f"{count} messages expired in the publish buffer, and were dropped")
+    # An earlier attempt may have arrived, if its confirm was lost with the connection.
+    name_messages(error, [describe("unknown", each) for each in messages])
+    return error

@@ -56,6 +56,11 @@ class StoredMessage(NamedTuple):
     published_monotonic: float | None = None
     """The monotonic time of the publish, if the message expires and this process published it."""
 
+    @property
+    def is_event(self) -> bool:
+        """Whether the message is for any subscribers of an exchange, and not for a known queue."""
+        return bool(self.exchange) and not self.mandatory
+
 
 class Spool:
     """An open outbox directory, shared by all connections in a process that use it. Thread-safe."""

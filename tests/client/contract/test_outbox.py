@@ -13,6 +13,7 @@ from minibroker_client import Connection, aio
 from minibroker_client.exceptions import (
     BufferFull,
     InternalError,
+    MessageExpired,
     MessageNacked,
     MessageReturned,
     NotFound,
@@ -21,7 +22,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.outbox.exiting import unfinished
 
 from ...support.platforms import LOG_FILE
-from .clients import CLIENTS, TIMEOUT
+from .clients import CLIENTS, TIMEOUT, acking
 from .outboxes import BOUNDED, IN_MEMORY_TOO, ONE_TRANSPORT, Program, numbered
 
 
@@ -77,18 +78,103 @@ def test_either_client_sends_the_messages_and_declarations_in_a_directory(
     assert not endpoint.has_queue("own")
 
 
-@ONE_TRANSPORT
-def test_time_in_the_buffer_counts_toward_expiration(start, endpoint):
-    endpoint.go_down()
-    program = start()
-    for ttl in ("60000", "600000"):
-        program.channel.publish("", "q", ttl.encode(), {"expiration": ttl})
-    monotonic = program.buffer.clock.monotonic
-    program.buffer.clock.monotonic = lambda: monotonic() + 100
-    endpoint.come_up()
+@pytest.mark.needs("returns")
+@IN_MEMORY_TOO
+def test_only_an_event_that_has_waited_reaches_a_later_subscriber(start, endpoint, store):
+    program = start(store)
+    channel = program.channel
+    channel.declare_exchange("events", "fanout", durable=True)
+    channel.publish("events", "", b"before")
     assert program.flush() == 0
+    endpoint.go_down()
+    channel.publish("events", "", b"during")
+    endpoint.come_up()
+    assert program.flush() == 1
+    channel.publish("events", "", b"after")
+    channel.publish("", "amq.gen-gone", b"reply")
+    assert program.flush() == 1
+    channel.bind_queue("q", "events")
+    assert (program.flush(), endpoint.take_all("q")) == (0, [b"during"])
+
+
+@ONE_TRANSPORT
+def test_closing_drops_unroutable_events_from_memory_without_an_error(start, endpoint):
+    endpoint.go_down()
+    program = start({"directory": None})
+    program.channel.publish("amq.fanout", "", b"event")
+    endpoint.come_up()
+    assert program.flush() == 1
+    program.close()
+
+
+def let_time_pass(program, seconds):
+    monotonic = program.buffer.clock.monotonic
+    program.buffer.clock.monotonic = lambda: monotonic() + seconds
+
+
+DELAYING = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q", "x-message-ttl": 10**6}
+
+
+@ONE_TRANSPORT
+@IN_MEMORY_TOO
+def test_time_in_the_buffer_counts_toward_expiration(start, endpoint, store):
+    endpoint.go_down()
+    program = start(store)
+    for ttl in ("0", "60000", "600000"):
+        program.channel.publish("", "q", ttl.encode(), {"expiration": ttl})
+    let_time_pass(program, 100)
+    endpoint.come_up()
+    with pytest.raises(MessageExpired) as raised:
+        program.flush()
+    assert [each.message.body for each in raised.value.failed_messages] == [b"0", b"60000"]
     assert 400_000 < int(endpoint.observer.get("q").properties["expiration"]) <= 500_000
     assert endpoint.take_all("q") == []
+
+
+@pytest.mark.needs("dead_letter")
+@pytest.mark.also_on("redis", "postgresql")
+@IN_MEMORY_TOO
+def test_the_broker_dead_letters_a_message_that_expired_in_the_buffer(start, endpoint, store):
+    program, received = start(store, recover=True), []
+    program.channel.declare_queue("later", durable=True, arguments=DELAYING)
+    program.channel.consume("q", received.append, no_ack=True)
+    endpoint.go_down()
+    for body in numbered(3):
+        program.channel.publish("", "later", body, {"expiration": "60000"})
+    let_time_pass(program, 100)
+    endpoint.come_up()
+    assert program.flush() == 0
+    program.connection.run_until(lambda: len(received) == 3)
+    assert [each.body for each in received] == numbered(3)
+    assert received[0].headers["x-death"][0]["reason"] == "expired"
+
+
+@ONE_TRANSPORT
+def test_an_earlier_runs_expired_message_is_dead_lettered(start, client, endpoint):
+    endpoint.go_down()
+    earlier = start()
+    earlier.channel.declare_queue("later", durable=True, arguments=DELAYING)
+    earlier.channel.publish("", "later", b"x", {"expiration": "0"})
+    earlier.close()
+    endpoint.come_up()
+    assert start().flush() == 0
+    client.run_until(lambda: endpoint.message_count("q"))
+
+
+@pytest.mark.needs("dead_letter", lease=False)
+def test_a_waiting_consumer_does_not_receive_an_expired_message(start, endpoint):
+    program, received = start(recover=True), []
+    program.channel.declare_queue("commands", durable=True, arguments=DELAYING)
+    program.channel.consume("commands", acking(received))
+    endpoint.go_down()
+    program.channel.publish("", "commands", b"stale", {"expiration": "60000"})
+    let_time_pass(program, 100)
+    endpoint.come_up()
+    with pytest.raises(MessageExpired):
+        program.flush()
+    program.channel.publish("", "commands", b"fresh", {"expiration": "0"})
+    program.connection.run_until(lambda: received)
+    assert received == [b"fresh"]
 
 
 @ONE_TRANSPORT

@@ -12,6 +12,7 @@ from minibroker.wire.properties import Properties
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.exceptions import AccessRefused
+from minibroker_client.outbox.outcomes import Outcomes
 
 from ...admin.test_replayed_messages import topology
 from ...cli.traces import exchange as declared_exchange
@@ -20,6 +21,12 @@ from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT, wait_until
 
 HOUR = 3_600_000
+
+
+@pytest.fixture(autouse=True)
+def after_an_outage(monkeypatch):
+    """Make an outbox keep every unroutable event."""
+    monkeypatch.setattr(Outcomes, "has_waited", lambda *_: True)
 
 
 def through_outbox(url, exchange, headers, directory):

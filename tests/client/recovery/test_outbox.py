@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from contextlib import closing
+from contextlib import closing, nullcontext
 from copy import copy
 from functools import partial, partialmethod
 from pathlib import Path
@@ -23,6 +23,7 @@ from minibroker_client import Connection, Exchange, Queue, pools
 from minibroker_client.common import maybe_declare
 from minibroker_client.exceptions import (
     BufferFull,
+    MessageExpired,
     MessageNacked,
     MessageReturned,
     NotFound,
@@ -30,7 +31,7 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
 )
 from minibroker_client.local.model_channel import MemoryChannel
-from minibroker_client.outbox.expiry import Clock, with_remaining_ttl
+from minibroker_client.outbox.expiry import Clock, has_expired, with_remaining_ttl
 from minibroker_client.outbox.sender import OutboxSender
 from minibroker_client.outbox.spool import DECLARATIONS, Spool, StoredMessage
 
@@ -223,8 +224,9 @@ def test_the_latest_declarations_are_replayed_by_the_next_process(
     device.publish_offline(publish)
     with device.start() as connection:
         assert flush_and_count(connection) == 0
-        connection.Producer().publish(b"", exchange="amq.direct")
-        assert flush_and_count(connection) == 1
+        connection.Producer().publish(b"", exchange="amq.direct", mandatory=True)
+        with pytest.raises(MessageReturned):
+            flush_and_count(connection)
     assert list(real_broker.vhosts["/"].queues) == ["own", "q"]
     declare(real_broker)  # as a durable queue
 
@@ -273,19 +275,31 @@ def test_time_in_the_outbox_counts_toward_expiration_if_clocks_were_right(
     with device.start() as connection:
         assert connection.buffer is not None
         connection.buffer.clock.time = lambda: now
+        with nullcontext() if arrives else pytest.raises(MessageExpired):
+            flush_and_count(connection)
         assert flush_and_count(connection) == 0
     assert bodies(real_broker) == ([b"1", b"2"] if arrives else [b"2"])
 
 
 @pytest.mark.parametrize(
-    ("ttl", "seconds", "remaining"),
-    [("2000", 1.999, "1"), ("2000", 2, None), ("0", 0, "0"), ("0", 5, "0")],
+    ("ttl", "seconds", "has_waited", "remaining", "is_expired"),
+    [
+        ("2000", 1.999, True, "1", False),
+        ("2000", 2, False, "0", True),
+        ("0", 0.01, False, "0", False),
+        ("5", 0.01, False, "0", False),
+        ("0", 0.01, True, "0", True),
+        ("0", 5, False, "0", True),
+    ],
 )
-def test_only_a_message_whose_ttl_has_run_out_is_dropped(ttl, seconds, remaining):
+def test_a_short_ttl_ends_only_if_the_message_is_held_up(
+    ttl, seconds, has_waited, remaining, is_expired
+):
     """A TTL of 0 asks the broker to deliver the message only to a waiting consumer."""
     message = StoredMessage("", "q", b"", {"expiration": ttl}, False, 1.0, 0.0)
-    properties = with_remaining_ttl(message, Clock(monotonic=lambda: seconds))
-    assert properties == (remaining and {"expiration": remaining})
+    clock = Clock(monotonic=lambda: seconds)
+    assert with_remaining_ttl(message, clock) == {"expiration": remaining}
+    assert has_expired(message, clock, has_waited) == is_expired
 
 
 # -- rejected messages stay in the outbox
@@ -429,7 +443,9 @@ def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones
     opened: list[None] = []
     open_channel = OutboxSender._open_channel
     monkeypatch.setattr(
-        OutboxSender, "_open_channel", lambda sender: opened.append(None) or open_channel(sender)
+        OutboxSender,
+        "_open_channel",
+        lambda sender, **options: opened.append(None) or open_channel(sender, **options),
     )
     declare(real_broker)
     device.proxy.refusing = is_offline
@@ -487,16 +503,14 @@ def test_a_declaration_that_differs_now_does_not_hold_up_its_messages(
 def test_a_full_outbox_drops_only_optional_messages_and_then_raises(
     device: Device, caplog: pytest.LogCaptureFixture
 ) -> None:
+    device.publish_offline(lambda it: [it.publish(b"", exchange="amq.topic") for _ in range(3)])
     with device.start(max_messages=3) as connection:
         producer = connection.Producer()
-        WORK(connection.default_channel).declare()
-        for number in range(7):
-            producer.publish(b"%d" % number, exchange=WORK, routing_key="event")
         assert flush_and_count(connection) == 3
-        assert "dropped an unroutable message" in caplog.text
         for _ in range(3):
             producer.publish(b"job", routing_key="nowhere", mandatory=False)
         assert flush_and_count(connection) == 3
+        assert "dropped an unroutable message" in caplog.text
         with pytest.raises(BufferFull, match="3 rejected by the broker or unroutable"):
             producer.publish(b"job", routing_key="nowhere")
         assert connection.buffer is not None

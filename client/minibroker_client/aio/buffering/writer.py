@@ -45,12 +45,17 @@ class Publish(Waiter):
     full_since: float | None = None
     """The loop's time at which the call began to wait for room in the buffer."""
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the call has neither returned nor been cancelled."""
+        return not self.outcome.done()
+
     def claim(self, error: Exception) -> bool:
         """Return whether the call will raise an error, or pass it to `on_return`."""
         is_handled = isinstance(error, MessageReturned) and self.publisher.has_return_callbacks
         needs_confirms = isinstance(error, MessageNacked | MessageReturned) and not is_handled
         is_reported = self.publisher.channel._confirming or not needs_confirms
-        return is_reported and not self.outcome.done()
+        return is_reported and self.is_waiting
 
     def finish(self, error: Exception | None) -> None:
         """End the call."""
