@@ -16,7 +16,7 @@ from ..common.interrupts import uninterruptible
 from ..common.lazy_imports import LazyModule
 from ..common.text_values import parse_size
 from ..errors import LogError
-from ..model.limits import MAX_BODY_SIZE
+from ..wire.large_bodies import MAX_BODY_SIZE
 from .base import BrokerBase
 
 if TYPE_CHECKING:

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from .vhost import VHost
 
 MAX_INT64 = (1 << 63) - 1
-MAX_BODY_SIZE = 512 << 20
-"""Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
 
 
 class TooManyQueues(PreconditionFailed):

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from functools import cache
 from io import BytesIO
 
+MAX_BODY_SIZE = 512 << 20
+"""Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
 LARGE_BODY_SIZE = 64 << 10
 """The size in bytes from which a part of a body is written without a copy."""
 RETAINED_FREE_MEMORY = 32 << 20

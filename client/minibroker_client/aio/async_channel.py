@@ -57,6 +57,7 @@ from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
+from .publish_gate import Content, PublishGate
 from .publish_timeout import PublishTimeout
 from .shells import AsyncShell
 
@@ -65,8 +66,6 @@ if TYPE_CHECKING:
 
     from .async_connection import Connection
 
-type Content = tuple[str, str, bytes, dict[str, Any]]
-"""A message's exchange, routing key, body and properties."""
 MAX_PREFETCH = 0xFFFF
 ERRORS = (AMQPError, OSError)
 CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
@@ -80,7 +79,8 @@ class Channel:
 
     If the connection uses `recover`, the channel is restored after a reconnect with its consumers,
     prefetch limit and confirm mode, and calls wait until that is done. With `recover`, the next
-    call also reopens a channel that an error has closed, but without its consumers.
+    call also reopens a channel that an error has closed, but without its consumers. A publish in
+    confirm mode always does.
 
     Args:
         connection: The connection that owns the channel.
@@ -108,6 +108,7 @@ class Channel:
         """The backlogs of the consumers with callbacks, by tag."""
         self._changing_prefetch = asyncio.Lock()
         """Held by `qos`, and while a consumer starts with a temporary prefetch limit."""
+        self._gate = PublishGate()
         self._for_one_publish = False
         """Whether the channel was opened for one publish, so that any error belongs to it."""
         self._awaiting_queues: asyncio.Task[None] | None = None
@@ -178,6 +179,7 @@ class Channel:
     def _on_state_change(self) -> None:
         lifecycle = self._lifecycle
         self._transport = lifecycle.transport
+        self._gate.kinds.clear()
         self._directory_id = self._transport.directory_id
         self._shell = cast("AsyncShell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
@@ -277,13 +279,18 @@ class Channel:
                 if not self._will_recover(raw, error):
                     raise
 
-    async def _ready(self) -> ChannelIO:
-        """Return the transport channel, after restoring or reopening it if that is possible."""
+    async def _ready(self, reopen: bool = False) -> ChannelIO:
+        """Return the transport channel, after restoring or reopening it if that is possible.
+
+        With `reopen`, a channel that an error has closed is reopened even without `recover`.
+        """
         connection = self._client
         connection._check_loop()
         if connection.undoing.tasks:
             await connection.undoing.finished()
-        while self._transport.closed and connection.recovers and not self._lifecycle.closed:
+        while self._transport.closed and not self._lifecycle.closed:
+            if not (connection.recovers or (reopen and connection.connected)):
+                break
             await connection._available()
             if self._transport.closed:
                 await self._reopen()
@@ -515,8 +522,9 @@ class Channel:
     ) -> None:
         """Publish a message without serializing its body. In confirm mode, wait for the confirm.
 
-        With `recover`, a message is published again with the same `message_id` if its confirm was
-        lost with the connection, or because another call's error closed the channel.
+        In confirm mode, another call's error does not fail this one: the channel is reopened, and
+        the message is published again if its confirm was lost. With `recover`, that also applies
+        to a lost connection, and both copies have the same `message_id`.
 
         With the `buffer` transport option, the message is stored first. The call returns without a
         confirm if the broker is unreachable, blocks publishers, or sends none within `timeout` (by
@@ -563,22 +571,28 @@ class Channel:
         self, message: Content, mandatory: bool | None, limit: PublishTimeout | None
     ) -> None:
         """Publish a message, and again after a failure that is not the message's own."""
-        while True:
-            raw = self._transport
-            if raw.closed:
-                raw = await self._ready()
-            try:
-                return await self._publish_once(raw, message, mandatory, limit)
-            except ERRORS as error:
-                self._on_error(raw, error)
-                if self._will_recover(raw, error):
-                    continue
-                if mandatory is None and await self._recreates_queue(error):
-                    mandatory = True
-                    continue
-                if not self._may_be_collateral(raw, error):
-                    raise
-            return await self._publish_alone(message, mandatory, limit)
+        if confirming := self._lifecycle.confirming:
+            await self._gate.enter(message)
+        try:
+            while True:
+                raw = self._transport
+                if raw.closed:
+                    raw = await self._ready(reopen=confirming)
+                try:
+                    return await self._publish_once(raw, message, mandatory, limit)
+                except ERRORS as error:
+                    self._on_error(raw, error)
+                    if self._will_recover(raw, error):
+                        continue
+                    if mandatory is None and await self._recreates_queue(error):
+                        mandatory = True
+                        continue
+                    if not self._may_be_collateral(raw, error):
+                        raise
+                return await self._publish_alone(message, mandatory, limit)
+        finally:
+            if confirming:
+                self._gate.leave()
 
     async def _publish_alone(
         self, message: Content, mandatory: bool | None, limit: PublishTimeout | None
@@ -612,9 +626,9 @@ class Channel:
         The broker does not say which publish it rejected. If several were unconfirmed, each is
         retried on a channel of its own.
         """
-        if not (self._client.recovers and self._confirming and raw.closed):
+        if not (self._confirming and raw.closed) or self._for_one_publish or self._lifecycle.closed:
             return False
-        if self._for_one_publish or self._lifecycle.closed:
+        if not (self._client.recovers or self._client.connected):
             return False
         if isinstance(error, RecoverableConnectionError):  # the channel was already closed
             return True

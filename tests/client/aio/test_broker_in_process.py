@@ -119,7 +119,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broke
             calls = [asyncio.create_task(channel.publish("", "q", b"x")) for _ in range(2)]
             await asyncio.sleep(0.01)
             await connection.close()
-            for call in calls:
+            for call in (*calls, channel.publish("", "q", b"x")):
                 with pytest.raises(RecoverableConnectionError, match="closed"):
                     await call
             with guard:

@@ -191,7 +191,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
                 await connection.close()
             else:
                 proxy.cut()
-            for each in (first, second):
+            for each in (first, second, channel.publish("", "q", b"3")):
                 with pytest.raises(RecoverableConnectionError):
                     await each
             await connection.close()

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from minibroker.common.publish_roles import role_in
+from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.amqp.constants import (
     BODY,
@@ -18,7 +19,9 @@ from minibroker.wire.amqp.constants import (
 )
 from minibroker.wire.amqp.frames import BASIC, Piece, body_frames
 from minibroker.wire.amqp.layout import encode_short_string
-from minibroker.wire.large_bodies import LARGE_BODY_SIZE
+from minibroker.wire.amqp.property_list import check_header_count
+from minibroker.wire.fields import MAX_VALUES
+from minibroker.wire.large_bodies import LARGE_BODY_SIZE, MAX_BODY_SIZE
 from minibroker.wire.properties import Properties
 
 from ...transport.method_fields import check_names, is_finite
@@ -40,20 +43,21 @@ _END = b"\xce"
 class PublishEncoder:
     """Encodes the publishes of one channel, within its connection's negotiated limits."""
 
-    __slots__ = ("_connection", "_max_small_body", "_number", "_prefixes")
+    __slots__ = ("_connection", "_max_small_body", "_max_small_properties", "_number", "_prefixes")
 
     def __init__(self, connection: ProtocolConnection, number: int) -> None:
         self._connection = connection
         self._number = number
         self._max_small_body = min(connection.frame_max - FRAME_OVERHEAD, LARGE_BODY_SIZE)
+        self._max_small_properties = min(connection.max_properties_size, MAX_VALUES)
         self._prefixes: dict[tuple[str, str, bool], bytes] = {}
 
     def properties(self, properties: Properties) -> bytes:
         """Encode properties for a content header, and cache the result on the instance.
 
         Raises `ValueError` for properties that would make the broker close the connection: they
-        exceed one frame, or the broker is RabbitMQ and a header contains NaN or infinity, which
-        Erlang cannot represent.
+        exceed one frame, they have more values than MiniBroker decodes, or the broker is RabbitMQ
+        and a header contains NaN or infinity, which Erlang cannot represent.
         """
         data = properties.encoded or encode_properties(properties)
         max_size = self._connection.max_properties_size
@@ -61,6 +65,13 @@ class PublishEncoder:
             raise ValueError(
                 f"properties and headers take {len(data)} bytes, but only {max_size} fit in a frame"
             )
+        if len(data) > MAX_VALUES and not self._connection.is_erlang:
+            try:
+                check_header_count(data)
+            except SyntaxInvalid:
+                raise ValueError(
+                    f"the headers have more than {MAX_VALUES} values: put the data in the body"
+                ) from None
         if self._connection.is_erlang and (
             0x7F in data or 0xFF in data
         ):  # first byte of NaN or inf
@@ -75,14 +86,15 @@ class PublishEncoder:
     ) -> Sequence[Piece]:
         """Return the frames of a publish, in pieces. A large body is not copied.
 
-        Raises `ValueError` if the exchange or routing key exceeds 255 bytes.
+        Raises `ValueError` if the exchange or routing key exceeds 255 bytes, or if the message
+        would make the broker close the connection.
         """
         connection = self._connection
         prefix = self._prefixes.get((exchange, routing_key, mandatory))
         if prefix is None:
             prefix = self._build_prefix(exchange, routing_key, mandatory)
         encoded = properties.encoded
-        if encoded is None or len(encoded) > connection.max_properties_size:
+        if encoded is None or len(encoded) > self._max_small_properties:
             encoded = self.properties(properties)
         size = len(body)
         if connection.directory_id and (
@@ -93,6 +105,8 @@ class PublishEncoder:
         if 0 < size <= self._max_small_body:
             body_start = _pack_body(FRAME_END, BODY, self._number, size)
             return (b"".join((prefix, header, encoded, body_start, body, _END)),)
+        if size > MAX_BODY_SIZE:
+            raise ValueError(f"the body has {size} bytes, but the limit is {MAX_BODY_SIZE}")
         return prefix, header, encoded, _END, *body_frames(self._number, body, connection.frame_max)
 
     def _build_prefix(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:

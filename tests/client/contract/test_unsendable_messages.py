@@ -1,0 +1,81 @@
+"""A message that the broker cannot accept fails alone, and the others arrive once."""
+
+import asyncio
+
+import pytest
+
+from minibroker_client import JobClient, aio
+from minibroker_client.exceptions import NotFound, PreconditionFailed
+from minibroker_client.network.protocol import publishing
+
+TOO_MANY_VALUES = {"ids": [None] * 70_000}
+over_a_socket = pytest.mark.parametrize("endpoint", ["amqp", "minibroker", "shared"], indirect=True)
+asyncio_only = pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+
+
+@over_a_socket
+@pytest.mark.parametrize(
+    ("body", "headers"), [(b"", TOO_MANY_VALUES), (bytes(200_000), None)], ids=["headers", "body"]
+)
+def test_a_message_that_would_close_the_connection_is_not_sent(
+    channel, endpoint, monkeypatch, body, headers
+):
+    monkeypatch.setattr(publishing, "MAX_BODY_SIZE", 100_000)
+    with pytest.raises(ValueError, match=r"more than 65536 values|the limit is 100000"):
+        channel.publish("", "q", body, {"headers": headers})
+    channel.publish("", "q", b"1", {"headers": {"long": "x" * 70_000}})
+    assert endpoint.take_all("q") == [b"1"]
+
+
+@pytest.mark.parametrize("endpoint", ["shared"], indirect=True)
+def test_a_job_with_too_many_header_values_is_not_sent(endpoint):
+    with JobClient(endpoint.url, transport_options={"fsync": "never"}) as jobs:
+        with pytest.raises(ValueError, match="more than 65536 values"):
+            jobs.send("q", b"0", headers=TOO_MANY_VALUES)
+        jobs.send("q", b"1")
+    assert endpoint.take_all("q") == [b"1"]
+
+
+@asyncio_only
+@pytest.mark.needs(lease=False)
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"exchange": "missing"}, NotFound),
+        ({"expiration": -1}, PreconditionFailed),
+        ({"headers": {"CC": 5}}, PreconditionFailed),
+    ],
+    ids=["exchange", "expiration", "header"],
+)
+def test_tasks_that_share_a_channel_are_not_failed(client, channel, endpoint, options, expected):
+    publish = aio.Producer(channel.real, routing_key="q").publish
+    bodies = [b"%d" % number for number in range(8)]
+
+    async def publish_all(some):
+        calls = [*map(publish, some[:2]), publish(b"bad", **options), *map(publish, some[2:])]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(outcomes.pop(2), expected)
+        assert not any(outcomes)
+
+    client.call(publish_all, bodies[:4])
+    client.call(publish_all, bodies[4:])
+    assert sorted(endpoint.take_all("q")) == bodies
+
+
+@asyncio_only
+def test_concurrent_publishes_keep_their_order_if_some_are_cancelled(client, channel, endpoint):
+    channel.bind_queue("q", "amq.direct", "q")
+    exchanges = ["", "", "amq.direct", "", "amq.direct", ""]
+
+    async def publish_all():
+        tasks = [
+            asyncio.create_task(channel.real.publish(exchange, "q", b"%d" % number))
+            for number, exchange in enumerate(exchanges)
+        ]
+        tasks[2].cancel()
+        asyncio.get_running_loop().call_soon(tasks[4].cancel)
+        await asyncio.wait(tasks)
+
+    client.call(publish_all)
+    assert [each for each in endpoint.take_all("q") if each != b"4"] == [b"0", b"1", b"3", b"5"]
+    assert not channel.real._gate.active
