@@ -276,9 +276,9 @@ class Channel:
     @uninterruptible_if_embedded
     def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
-        raw = self._usable_transport
         if isinstance(method, spec.QueueDeclare | spec.ExchangeDeclare) and method.passive:
             self._publisher.wait_before_probe()
+        raw = self._usable_transport
         try:
             reply = raw.call(method)
         except TRANSPORT_ERRORS:
@@ -463,10 +463,9 @@ class Channel:
     # -- publishing
 
     def confirm_select(self, nowait: bool = False) -> None:
-        """Enable publisher confirms, so that `publish` waits for the broker's confirm.
+        """Enable publisher confirms, as the transport option `confirm_publish=True` does.
 
-        With the transport option `confirm_window`, `publish` waits only when that many messages are
-        unconfirmed. Call `wait_for_confirms` to wait for the rest.
+        On a data directory, `publish` then also waits until the message is on disk.
 
         Args:
             nowait: Ignored.
@@ -483,7 +482,7 @@ class Channel:
         timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:
-        """Publish a message without serializing its body.
+        """Publish a message without serializing its body, and wait until the broker accepts it.
 
         Args:
             exchange: The exchange name. An empty string is the default exchange.
@@ -492,17 +491,16 @@ class Channel:
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Report an unroutable message as an error. By default this is true for the
                 default exchange, unless the message is a reply.
-            timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
-                seconds.
+            timeout: Maximum time to wait for a broker that is blocking publishers or is not
+                responding, in seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
 
         Raises:
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
-                `confirm_timeout`. The message may still be delivered.
-            MessageNacked: The broker rejected this message or an earlier one.
-            MessageReturned: This or an earlier mandatory message was unroutable, and
-                `events["basic_return"]` has no callback.
+            TimeoutError: The broker did not respond in time. The message may still be delivered.
+            MessageNacked: The broker rejected the message.
+            MessageReturned: A mandatory message was unroutable, and `events["basic_return"]` has no
+                callback.
         """
         record = self._transport.properties(properties or {})
         self._publisher.publish(
@@ -530,6 +528,8 @@ class Channel:
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
         """Block until the broker has confirmed the messages published on this channel.
+
+        Other threads' batches are not included.
 
         Args:
             outstanding: Return as soon as at most this many messages are unconfirmed.
@@ -1055,7 +1055,7 @@ class Channel:
     def close(self) -> None:
         """Close the channel and requeue its unacked messages. Closing it again has no effect.
 
-        Like `Connection.close`, this first waits for confirms, and raises if a message has failed.
+        Like `Connection.close`, this first waits for the confirms of `confirm_window`.
         """
         try:
             close_without_masking(self._publisher.finish, self._client._handled)

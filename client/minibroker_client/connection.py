@@ -131,7 +131,7 @@ class Connection:
         transport: The URL scheme to use if `hostname` has none. Defaults to `amqp`.
         connect_timeout: The timeout for one connection attempt, in seconds.
         transport_options: See docs/reference/transport-options.md. On every transport,
-            `confirm_publish` makes a publish wait for its confirm, and `max_retries`,
+            `confirm_window` lets publishes run ahead of their confirms, and `max_retries`,
             `interval_start`, `interval_step`, `interval_max`, `connect_retries_timeout`, `errback`
             and `callback` control connection retries.
         heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
@@ -382,8 +382,6 @@ class Connection:
         lifecycle = self._engine.lifecycle
         if lifecycle.lost_consumers:
             lifecycle.report_lost_consumers()
-        if lifecycle.has_returns:
-            lifecycle.report_returns()
         transport = lifecycle.transport
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
@@ -401,8 +399,6 @@ class Connection:
             engine.recover_and_drain(lifecycle, error, timeout)
         if lifecycle.lost_consumers:
             lifecycle.report_lost_consumers()
-        if lifecycle.has_returns:
-            lifecycle.report_returns()
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.
@@ -515,18 +511,20 @@ class Connection:
             self._default_channel = None
 
     def _channel_for_retry(self, obj: object) -> Channel:
-        """Return the default channel, or `obj`'s own if that is in confirm or transaction mode."""
+        """Return the default channel, or `obj`'s own if that has a mode or a batch to keep."""
         default = self.default_channel
         own: Channel | None = getattr(obj, "_channel", None)
         if own is None or own not in self._open_channels():
             return default
-        return own if own._lifecycle.confirming or own._transactional else default
+        has_mode = own._lifecycle.confirming or own._transactional
+        return own if has_mode or own._publisher.current_batch() is not None else default
 
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Block until the broker has confirmed every message published on this connection.
 
-        On a data directory, the messages are then on disk. The client reconnects as often as
-        necessary for messages in a buffer, and for those that were published with `retry=True`.
+        Use this with `confirm_window` or an outbox, or to have a data directory sync its messages.
+        The client reconnects as often as necessary for messages in an outbox, and for those that
+        were published with `retry=True`. Other threads' batches are not included.
 
         Args:
             timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
@@ -1066,8 +1064,8 @@ class Connection:
         Any thread or signal handler may call this. Calls that are waiting, reconnecting or retrying
         then raise `RecoverableConnectionError`. A later call that needs a channel connects again.
 
-        This first waits for outstanding confirms, until none has arrived for 10 seconds, and raises
-        if any message has failed. If another exception is propagating, it logs the error instead.
+        With `confirm_window`, this first waits until no confirm has arrived for 10 seconds, and
+        raises if a message has failed. If another exception is propagating, it logs the error.
 
         With the transport option `buffer`, it waits up to `connect_timeout` for confirms.
         A broker that is frozen or is blocking the connection delays it by up to 5 seconds more.

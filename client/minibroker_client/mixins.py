@@ -338,9 +338,9 @@ class ConsumerProducerMixin(ConsumerMixin):
             connection.close()
 
     def _on_idle(self, seconds: float) -> None:
-        """Report the producer's failed messages or send them again, as no later publish may."""
+        """With `confirm_window`, report or repeat failed publishes, as no later publish may."""
         connection = self._producer_connection
-        if connection is not None and any(list(connection._engine.lifecycle.unconfirmed)):
+        if connection is not None and any(list(connection._engine.lifecycle.windows)):
             try:
                 connection.wait_for_confirms(seconds)
             except (TimeoutError, OperationalError) as error:  # the next call tries again

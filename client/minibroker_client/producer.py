@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from minibroker.common.content_types import charset_of
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
 from minibroker.common.signals import reraise_interrupt
 
+from .blocking.closing import close_without_masking
 from .blocking.ensuring import call_by_policy
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
@@ -39,6 +41,7 @@ from .transport.deadlines import ReplyDeadline
 from .transport.property_records import PerMessageProperties, make_record, with_message_properties
 
 if TYPE_CHECKING:
+    from .blocking.window import Window
     from .connection import Connection
 
 PROPERTIES: tuple[str, ...] = (
@@ -114,8 +117,8 @@ class Producer:
         auto_declare: Declare `exchange` before the first publish. Defaults to true.
         compression: The default compression codec. By default, bodies are not compressed.
         on_return: Called with `(exception, exchange, routing_key, message)` for an unroutable
-            mandatory message. It runs during `drain_events`, `wait_for_confirms` or `close`, or
-            earlier: with `confirm_publish`, before `publish` returns.
+            mandatory message. It runs before `publish` returns, or in a batch, before the batch
+            ends.
 
     Example:
         ```python
@@ -189,10 +192,9 @@ class Producer:
         delay_seconds: int | None = None,
         message_attributes: Mapping[str, Mapping[str, Any]] | None = None,
     ) -> None:  # fmt: skip
-        """Serialize and publish a message.
+        """Serialize and publish a message, and wait until the broker has accepted it.
 
-        On a server, this does not wait for the confirm by default, so a failure is raised by the
-        next publish, `wait_for_confirms` or `close`. The error's `failed_messages` has the details.
+        On a server, that takes a round trip. To send many messages faster, use `batch`.
 
         Args:
             body: The value to send.
@@ -211,13 +213,12 @@ class Producer:
             headers: Application headers.
             compression: The compression codec. Defaults to the producer's.
             exchange: The exchange or its name. Defaults to the producer's.
-            retry: Reconnect and retry after a recoverable error, also if the connection is lost
-                between the return of this call and the confirm. That can duplicate the message.
+            retry: Reconnect and retry after a recoverable error. That can duplicate the message.
             retry_policy: Retry settings, with the argument names of `Connection.ensure`.
             declare: Exchanges and queues to declare first, once per connection.
             expiration: The message TTL, in seconds or as a `timedelta`.
-            timeout: Maximum time to wait for a connection, and while the broker blocks publishers
-                or accepts no data, in seconds.
+            timeout: Maximum time to wait for a broker that is unreachable, is blocking publishers
+                or is not responding, in seconds.
             confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
             correlation_id: An ID that links a reply to its request.
             reply_to: The reply queue or its name.
@@ -240,11 +241,9 @@ class Producer:
         Raises:
             EncodeError: The body cannot be serialized or compressed.
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
-            MessageNacked: The broker rejected this message or an earlier one.
-            MessageReturned: This or an earlier mandatory message was unroutable, and no return
-                callback is set.
-            TimeoutError: The broker stopped accepting data, or the confirm did not arrive within
-                `confirm_timeout`. The message may still be delivered.
+            MessageNacked: The broker rejected the message.
+            MessageReturned: A mandatory message was unroutable, and no return callback is set.
+            TimeoutError: The broker did not respond in time. The message may still be delivered.
             OperationalError: The broker was unreachable and all retries failed.
             NotImplementedError: `immediate` is true.
         """
@@ -303,7 +302,7 @@ class Producer:
                 and publisher.default_mandatory
             )
         elif mandatory:
-            publisher.expects_returns = True
+            channel._lifecycle.expects_returns = True
         try:
             channel._send(name, key, body, record, mandatory, timeout)
         except MiniBrokerClientError as error:
@@ -312,13 +311,13 @@ class Producer:
                 raise
 
     def batch(self, max_size: int = DEFAULT_BATCH_SIZE) -> Batch:
-        """Create a context manager in which `publish` does not wait for each confirm.
+        """Create a context manager in which this thread's publishes do not wait for confirms.
 
         Args:
             max_size: The maximum number of unconfirmed messages.
 
         Returns:
-            A `Batch`, which waits for the remaining confirms when its block ends.
+            A `Batch`, which waits at the end of its block, and raises if a message has failed.
 
         Raises:
             ValueError: `max_size` is less than 1.
@@ -644,9 +643,10 @@ def _bytes_of(body: Any) -> bytes:
 class Batch:
     """A context manager that pipelines publisher confirms. Create one with `Producer.batch`.
 
-    Messages are still sent immediately, but `publish` does not wait for each
-    confirm. When `max_size` messages are unconfirmed, it waits for half of them. The end of the
-    block waits for the rest. An error can therefore refer to any message in the block.
+    Within the block, this thread's publishes on the producer's channel are sent immediately, but do
+    not wait for their confirms. When `max_size` messages are unconfirmed, a publish waits for half
+    of them. The end of the block waits for the rest, and raises one error whose `failed_messages`
+    lists every message that was rejected or lost. A publish's `timeout` also limits these waits.
 
     Args:
         producer: The producer whose channel is used.
@@ -658,25 +658,29 @@ class Batch:
             raise ValueError(f"max_size must be at least 1, got {max_size}")
         self.producer = producer
         self.max_size = max_size
-        self._channels: list[Channel] = []
-        """The channel of each open `with` block, since the producer's channel may change."""
+        self._blocks: list[tuple[Channel, Window, BaseException | None]] = []
+        """Each open `with` block's channel and window, and the exception being handled then."""
 
     def __enter__(self) -> Self:
         channel = self.producer.channel
-        channel._lifecycle.begin_batch(self.max_size)
-        self._channels.append(channel)
+        window = channel._publisher.begin_batch(self.max_size)
+        self._blocks.append((channel, window, sys.exception()))
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        """Wait for the remaining confirms, unless the block raised an exception."""
+        """Wait for the remaining confirms. After an exception, the wait is limited."""
+        channel, window, handled = self._blocks[-1]
         try:
             if exc_type is None:
                 self.flush()
+            else:
+                close_without_masking(window.abandon, handled)
         finally:
-            self._channels.pop()._lifecycle.end_batch(self.max_size)
+            self._blocks.pop()
+            channel._publisher.end_batch(window)
 
     def flush(self) -> None:
-        """Block until all published messages are confirmed.
+        """Block until the batch's messages are confirmed, and on a data directory, on disk.
 
         This has no effect with `confirm_publish=False`.
 
@@ -684,6 +688,10 @@ class Batch:
             MessageNacked: The broker rejected a message.
             MessageReturned: A mandatory message was unroutable and no callback handled it.
         """
-        channel = self.producer.channel
-        if channel._publisher.reports_failures or channel._client.buffer is not None:
+        channel, window = self._blocks[-1][:2] if self._blocks else (self.producer.channel, None)
+        has_outbox = channel._client.buffer is not None
+        if window is not None and not has_outbox:
+            window.flush()
+            channel._publisher.wait_for_disk(window.timeout)
+        elif has_outbox or channel._publisher.reports_failures:
             channel.wait_for_confirms()

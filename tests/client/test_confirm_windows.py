@@ -78,49 +78,6 @@ def test_without_confirms_there_is_nothing_to_wait_for(broker: Broker) -> None:
         connection.wait_for_confirms()
 
 
-def test_confirms_are_waited_for_at_the_end_of_a_batch(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with Connection(broker, transport_options={"confirm_publish": True}) as connection:
-        producer = connection.Producer()
-        channel = producer.channel
-        queue = Queue("q")(channel)
-        queue.declare()
-        waits: list[int] = []
-        wait = channel.wait_for_confirms
-        monkeypatch.setattr(
-            type(channel), "wait_for_confirms",
-            lambda _, outstanding=0: (waits.append(outstanding), wait(outstanding)),
-        )  # fmt: skip
-        with producer.batch(max_size=4) as batch:
-            for number in range(3):
-                producer.publish(number, routing_key="q")
-            assert waits == []
-            batch.flush()
-        assert waits == [0, 0]
-        assert queue.queue_declare(passive=True).message_count == 3
-        assert connection._engine.settings.confirm_window == 0
-        producer.publish(3, routing_key="q")
-        assert waits == [0, 0]
-
-
-def test_a_batch_raises_returns_at_its_end_without_masking_another_error(broker: Broker) -> None:
-    def fill(divisor: int) -> None:
-        with producer.batch():
-            producer.publish(1, routing_key="nobody", mandatory=True)
-            producer.publish(2, routing_key="q", declare=[Queue("q")])
-            _ = 1 / divisor
-
-    with Connection(broker, transport_options={"confirm_publish": True}) as connection:
-        producer = connection.Producer()
-        with pytest.raises(MessageReturned):
-            fill(1)
-        with pytest.raises(ZeroDivisionError):
-            fill(0)
-        with pytest.raises(MessageReturned):
-            connection.wait_for_confirms()
-
-
 def test_a_batch_without_confirms_publishes_normally(connection: Connection) -> None:
     producer = connection.Producer()
     with producer.batch():

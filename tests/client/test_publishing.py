@@ -129,8 +129,6 @@ def test_a_returned_message_goes_to_on_return(connection: Connection) -> None:
     publisher = Producer(connection, on_return=lambda *args: returns.append(args))
     publisher.publish(b"x", "nowhere", mandatory=True, **RAW)
     publisher.publish(b"x", "nowhere", mandatory=True, **RAW)
-    connection.drain_events(timeout=0)
-    connection.drain_events(timeout=0)
     assert [(str(error)[:14], key) for error, _, key, _ in returns] == [
         ("(312) NO_ROUTE", "nowhere")
     ] * 2

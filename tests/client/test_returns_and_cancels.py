@@ -51,7 +51,6 @@ def test_a_returned_message_goes_to_the_callbacks(connection: Connection, channe
     channel.events["basic_return"].add(lambda *args: returns.append(args))
     properties = {"content_type": "application/json", "headers": {"a": 1}, "app_id": "me"}
     channel.publish("", "nowhere", b"[1]", properties, mandatory=True)
-    connection.drain_events(timeout=0)
     [(error, exchange, routing_key, message)] = returns
     assert isinstance(error, MessageReturned)
     assert (error.reply_code, exchange, routing_key) == (312, "", "nowhere")

@@ -32,6 +32,8 @@ class BlockingChannelLifecycle(ChannelLifecycle):
         self.engine = engine
         self.session: Lifecycle = engine.lifecycle
         """The lifecycle of the connection. The engine has another one after `Connection.close`."""
+        self.expects_returns = False
+        """Whether the application may have asked for a return, which then recreates no queue."""
         super().__init__(facade, self.session, confirming=False)
 
     @property
@@ -51,10 +53,13 @@ class BlockingChannelLifecycle(ChannelLifecycle):
         """Whether the application handles returned messages with a callback."""
         return bool(self.facade.events["basic_return"])
 
-    @interruptible
     def dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Pass a returned message to the callbacks, or return its error if there are none."""
-        error = returned_error(returned)
+        return self.call_return_callbacks(returned_error(returned))
+
+    @interruptible
+    def call_return_callbacks(self, error: MessageReturned) -> MessageReturned | None:
+        """Call the return callbacks, or return the error if there are none."""
         callbacks = tuple(self.facade.events["basic_return"])
         for callback in callbacks:
             callback(error, error.exchange, error.routing_key, error.message)

@@ -1,9 +1,10 @@
-"""Reporting failed publishes when a channel or connection closes, or when the process exits."""
+"""Reporting pipelined publishes when a channel or connection closes, or when the process exits."""
 
 from __future__ import annotations
 
 import logging
 import sys
+import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 from weakref import WeakSet
@@ -12,31 +13,33 @@ from minibroker.common import exits
 from minibroker.common.real_time import monotonic
 
 from ..exceptions import MiniBrokerClientError
-from ..lifecycle.failures import name_messages
+from ..lifecycle.failures import name_messages, reports_earlier
 
 if TYPE_CHECKING:
-    from .unconfirmed import UnconfirmedPublishes
+    from .shared_window import SharedWindow
+    from .window import Window
 
 logger = logging.getLogger("minibroker_client.connection")
 CONFIRM_TIMEOUT = 10.0
 """Seconds without any confirm after which closing, or the exit, stops waiting."""
 RESEND_TIMEOUT = 30.0
 """Seconds for which closing, or the exit, tries to reconnect for messages with `retry=True`."""
-_at_exit: WeakSet[UnconfirmedPublishes] = WeakSet()
+_at_exit: WeakSet[SharedWindow] = WeakSet()
 
 
-def finish_all(channels: Iterable[UnconfirmedPublishes]) -> None:
-    """Wait for the confirms of several channels, and raise one error for all failed messages."""
+def finish_all(windows: Iterable[Window]) -> None:
+    """Wait for the windows that concern this thread, and raise one error for all their failures."""
     end = monotonic() + CONFIRM_TIMEOUT
-    errors = [error for each in list(channels) if (error := each.finish(end)) is not None]
+    own = [each for each in list(windows) if each.owner in (None, threading.get_ident())]
+    errors = [error for each in own if (error := each.finish_for_close(end)) is not None]
     if errors:
         name_messages(errors[0], [each for error in errors for each in error.failed_messages])
         raise errors[0]
 
 
-def finish_at_exit(channel: UnconfirmedPublishes) -> None:
-    """Register a channel's publishes for `finish_unclosed`."""
-    _at_exit.add(channel)
+def finish_at_exit(window: SharedWindow) -> None:
+    """Register a channel's window for `finish_unclosed`."""
+    _at_exit.add(window)
     exits.at_exit(exits.CLIENTS, finish_unclosed)
 
 
@@ -47,7 +50,7 @@ def finish_unclosed() -> None:
         each.stop_other_threads()
         error: Exception | None
         try:
-            error = each.finish(end) if each.is_held else None
+            error = each.finish_for_close(end) if each.is_held else None
         except Exception as failure:  # noqa: BLE001 -- such as from a callback; others must finish
             error = failure
         if error is not None:
@@ -71,7 +74,8 @@ def close_without_masking(close: Callable[[], None], handled: BaseException | No
             and current.failed_messages
             and error.failed_messages
         ):
-            name_messages(current, [*current.failed_messages, *error.failed_messages])
+            first, last = (current, error) if reports_earlier(current) else (error, current)
+            name_messages(current, [*first.failed_messages, *last.failed_messages])
         else:
             log_unreported(f"while closing after {type(current).__name__}", error)
 

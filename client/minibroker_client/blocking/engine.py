@@ -43,7 +43,7 @@ from .interface import PublicConnection
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
-    from .unconfirmed import UnconfirmedPublishes
+    from .window import Window
 
 logger = logging.getLogger("minibroker_client.connection")
 
@@ -72,29 +72,17 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     watcher: WatcherHooks | None = None
     lost_consumers: tuple[StartedConsumer, ...] = ()
     """The consumers that the broker has ended, until `drain_events` has checked them."""
-    has_returns = False
-    """Whether a message was returned since `drain_events` last checked."""
 
     def __init__(self) -> None:
         super().__init__(BLOCKING)
-        self.unconfirmed: set[UnconfirmedPublishes] = set()
-        """The channels' publishes, as long as they may have a failure to report."""
+        self.windows: dict[Window, None] = {}
+        """The windows that may have a failure to report, oldest first."""
         self.closing = threading.RLock()
-        """Held by `close`. Other threads' publishes wait for it, so that its own wait can end."""
+        """Held by `close`. Publishes with `confirm_window` wait for it, so that its wait ends."""
 
     def forked(self) -> None:
         """Replace the lock in a forked child, where the thread that holds it may not exist."""
         self.closing = threading.RLock()
-
-    def on_returned(self) -> None:
-        """Record a returned message for `report_returns`."""
-        self.has_returns = True
-
-    def report_returns(self) -> None:
-        """Raise for the returned messages, whose publisher may be waiting for their replies."""
-        self.has_returns = False
-        for each in list(self.unconfirmed):
-            each.check_returns()
 
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
         """Record the end of a consumer for `report_lost_consumers`."""
@@ -348,7 +336,7 @@ class Engine:
             run(lifecycle.establish(transport, self.connection.monotonic(), resume))
         self._outage = None
         lifecycle.wake_watcher()
-        for each in list(lifecycle.unconfirmed):
+        for each in list(lifecycle.windows):
             each.resume()
         lifecycle.report_rejections()
 
@@ -525,8 +513,8 @@ class Engine:
     # -- Closing
 
     def finish_publishes(self) -> None:
-        """Wait a limited time for all confirms, and raise if any message has failed."""
-        finish_all(self.lifecycle.unconfirmed)
+        """Wait a limited time for pipelined publishes, and raise if any message has failed."""
+        finish_all(self.lifecycle.windows)
 
     def end_lifecycle(self) -> ClientConnection | None:
         """Close the lifecycle and create another. Returns the transport for the caller to close."""

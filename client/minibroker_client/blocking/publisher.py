@@ -3,21 +3,21 @@
 | Mode | `publish` returns when | A failure is raised by |
 | --- | --- | --- |
 | default, in process or on a shared directory | the broker has accepted the message | the call |
-| default, on a server | the operating system has the message | a later call |
-| confirms; the default on a backend | the message is confirmed | the call |
-| confirms with a window | the window has room | a later call |
+| default elsewhere, and confirm mode | the message is confirmed | the call |
+| in a batch | its `Window` has room | the end of the batch |
+| `confirm_window` | the channel's `SharedWindow` has room | a later call |
 | `confirm_publish=False` | the operating system has the message | no call |
-
-`UnconfirmedPublishes` implements the two modes in which a later call raises.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
-from functools import partial
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from ..exceptions import (
+    ChannelException,
     MessageNacked,
     MessageReturned,
     MiniBrokerClientError,
@@ -32,14 +32,16 @@ from ..transport.publishes import default_mandatory, nack_error
 from ..transport.steps import run
 from .channel_lifecycle import BlockingChannelLifecycle
 from .closing import finish_all
+from .confirms import Confirms, Content
 
 if TYPE_CHECKING:
-    from .unconfirmed import UnconfirmedPublishes
+    from .shared_window import SharedWindow
+    from .window import Window
 
-type Content = tuple[str, str, bytes, Any, bool]
-"""A message's exchange, routing key, body, properties record and `mandatory` flag."""
 type Attempt = tuple[str, str, bytes, Any, bool, float | None, float | None]
 """`Content`, followed by `timeout` and `confirm_timeout`."""
+_batches: ContextVar[tuple[Window, ...]] = ContextVar("batches", default=())
+"""The batches that this thread, greenlet or task has opened or inherited, innermost first."""
 
 
 class Publisher:
@@ -52,15 +54,9 @@ class Publisher:
     """
 
     __slots__ = (
-        "_attempt",
-        "_channel",
-        "_rebind",
-        "default_mandatory",
-        "expects_returns",
-        "topology",
-        "unconfirmed",
-        "window",
-    )
+        "_attempt", "_channel", "_committed_returns", "_open_batches", "_rebind", "_shared",
+        "confirms", "default_mandatory", "topology",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -69,14 +65,14 @@ class Publisher:
         rebind: Callable[[], None],
     ) -> None:
         self._channel, self._attempt, self._rebind = channel, attempt, rebind
-        self.unconfirmed: UnconfirmedPublishes | None = None
-        """The publishes that have returned without their confirm, once there were any."""
+        self.confirms = Confirms(channel, self.on_returned)
         self.topology = channel.session.topology
-        self.window = 0
         self.default_mandatory = False
         """The default of `mandatory` for a message that is addressed to a named queue."""
-        self.expects_returns = False
-        """Whether the application may have asked for a return, which then recreates no queue."""
+        self._open_batches: set[Window] = set()
+        """The batches of all threads."""
+        self._shared: SharedWindow | None = None
+        self._committed_returns: list[Returned] = []
 
     @property
     def reports_failures(self) -> bool:
@@ -88,7 +84,6 @@ class Publisher:
         """Update what depends on the channel's modes and its transport channel."""
         channel, connection = self._channel, self._channel.engine.connection
         has_outbox = connection.buffer is not None
-        self.window = channel.batch_size or channel.engine.settings.confirm_window
         self.default_mandatory = self.reports_failures and default_mandatory(
             connection.capabilities
         )
@@ -101,16 +96,20 @@ class Publisher:
     def choose_send(self) -> Callable[..., object]:
         """Return the function that publishes a message in the current mode."""
         channel, raw = self._channel, self._channel.transport
-        if channel.confirming:
-            if not self.window:
-                return self._send_confirmed
-        elif raw.local_channel is not None or not (
-            self.reports_failures and channel.engine.connection.capabilities.confirms
-        ):
-            return raw.publish
-        elif raw.socket_channel is not None and raw.socket_channel.returns_rejected:
-            return self._send_to_directory
-        return self._send_first_unconfirmed if self.unconfirmed is None else self.unconfirmed.send
+        if not channel.confirming:
+            if raw.local_channel is not None or not (
+                self.reports_failures and channel.engine.connection.capabilities.confirms
+            ):
+                return raw.publish
+            if raw.socket_channel is not None and raw.socket_channel.returns_rejected:
+                return self._send_to_directory
+        elif self._shared is None and (size := channel.engine.settings.confirm_window):
+            from .shared_window import SharedWindow  # noqa: PLC0415 -- often not needed
+
+            self._shared = SharedWindow(channel, self.confirms, size)
+        if self._open_batches:
+            return self._send_in_any_batch
+        return self.confirms.send if self._shared is None else self._shared.send
 
     # -- Publishing
 
@@ -126,7 +125,7 @@ class Publisher:
                 and self.default_mandatory
             )
         elif mandatory:
-            self.expects_returns = True
+            self._channel.expects_returns = True
         attempt = exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         try:
             self._attempt(*attempt)
@@ -137,31 +136,42 @@ class Publisher:
     def handle_failure(
         self, error: MiniBrokerClientError, is_implied: bool, attempt: Attempt
     ) -> bool:
-        """Handle the error of a publish, and return whether its message has now been published.
+        """Handle the error of a publish, and return whether the call may return nevertheless.
 
         `is_implied` is whether the application has left `mandatory` at its default.
         """
-        is_missing = is_implied and isinstance(error, MessageReturned) and not error.failed_messages
-        if not (is_missing and run(self._channel.declare_again(*attempt[:2]))):
-            self._name_messages(error, attempt)
-            return False
-        try:
-            self._attempt(*attempt)
-        except MiniBrokerClientError as again:
-            self._name_messages(again, attempt)
-            raise
-        return True
+        channel = self._channel
+        if isinstance(error, MessageReturned) and not error.failed_messages:
+            if channel.call_return_callbacks(error) is None:
+                return True
+            if is_implied and run(channel.declare_again(*attempt[:2])):
+                try:
+                    self._attempt(*attempt)
+                except MiniBrokerClientError as again:
+                    if not self._describe_or_defer(again, attempt):
+                        raise
+                return True
+        return self._describe_or_defer(error, attempt)
 
-    def _name_messages(self, error: MiniBrokerClientError, attempt: Attempt) -> None:
-        """Add a publish's message to its error, and the earlier messages that were lost to it."""
+    def _describe_or_defer(self, error: MiniBrokerClientError, attempt: Attempt) -> bool:
+        """Add a publish's message to its error, and return whether a batch will raise it."""
         if error.failed_messages or isinstance(error, RecoveryIncomplete):
-            return
-        if self.unconfirmed and (lost := self.unconfirmed.take_lost()):
+            return False
+        if self._shared and (lost := self._shared.take_lost()):
             name_messages(error, [*lost, failed_message("unknown", *attempt[:4])])
-        else:
-            error.failed_messages = (failed_message(state_after(error), *attempt[:4]),)
-            # Retrying would wait for room in a full queue, which only confirm mode asks for.
-            error._is_final = isinstance(error, MessageNacked) and self._has_default_mode
+            return False
+        state, is_rejection = state_after(error), isinstance(error, MessageNacked | MessageReturned)
+        batch = self.current_batch() if attempt[6] is None else None
+        is_pipelined = batch is not None and self._channel.transport.socket_channel is not None
+        if is_pipelined and isinstance(error, ChannelException) and not is_rejection:
+            state = "unsent"  # the server has closed the channel because of an earlier call
+        error.failed_messages = (failed_message(state, *attempt[:4]),)
+        # Retrying would wait for room in a full queue, which only confirm mode asks for.
+        error._is_final = isinstance(error, MessageNacked) and self._has_default_mode
+        if batch is None or not is_rejection:
+            return False
+        batch.defer(error)
+        return True
 
     @property
     def _has_default_mode(self) -> bool:
@@ -178,10 +188,9 @@ class Publisher:
     ) -> None:
         """Publish a message with a `confirm_timeout`. `send` is the channel's usual function."""
         channel = self._channel
-        if not channel.confirming:
+        if self.choose_send() in (channel.transport.publish, self._send_to_directory):
             send(*message, timeout)
-            if self.reports_failures:
-                self.wait_for_confirms(0, confirm_timeout)
+            self.wait_for_disk(confirm_timeout)
             return
         capabilities = channel.engine.connection.capabilities
         if capabilities._is_backend:  # it may wait for the confirm in `publish`
@@ -189,35 +198,7 @@ class Publisher:
         elif confirm_timeout and (socket := channel.transport.socket_channel) is not None:
             socket.wait_while_blocked(timeout, message[3])  # `confirm_timeout` begins after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
-        self._send_confirmed(*message, timeout, confirm_timeout)
-
-    def _send_confirmed(  # noqa: PLR0913 -- as `Channel.publish`
-        self, exchange: str, routing_key: str, body: bytes, record: Any, mandatory: bool = False,
-        timeout: float | None = None, confirm_timeout: float | None = None,
-    ) -> None:  # fmt: skip
-        """Publish a message and wait for its confirm."""
-        if self.unconfirmed and not self.window:  # left by a batch, or by the previous mode
-            self.unconfirmed.wait(
-                0, timeout, timeout, (exchange, routing_key, body, record, mandatory, None)
-            )
-        channel = self._channel
-        raw, publishes = channel.transport, channel.publishes
-        expected = returned = acked = None
-        if mandatory and not channel.facade.events["basic_return"]:
-            expected = publishes.expect_return(exchange, routing_key, body, record)
-        try:
-            number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-            if timeout is None or confirm_timeout is not None or not (socket := raw.socket_channel):
-                acked = raw.confirmed(number, confirm_timeout)
-            else:
-                acked = socket.wait_unless_stalled(partial(raw.confirmed, number), timeout)
-        finally:
-            if expected is not None:
-                returned = publishes.finish(expected, confirmed=acked is not None)
-        if not acked:
-            raise nack_error(exchange, routing_key, number, publishes.reason_for(number))
-        if returned is not None:
-            raise returned_error(returned)
+        self.confirms.send(*message, timeout, confirm_timeout)
 
     def _send_to_directory(
         self, exchange: str, routing_key: str, body: bytes, record: Any, mandatory: bool = False,
@@ -236,19 +217,48 @@ class Publisher:
         if returned is not None:
             raise returned_error(returned)
 
-    def _send_first_unconfirmed(self, *message: Any) -> None:
-        send = self._tracked().send
-        self._rebind()  # later publishes call `send` directly
-        send(*message)
+    # -- Batches
 
-    def _tracked(self) -> UnconfirmedPublishes:
-        if self.unconfirmed is None:
-            from .unconfirmed import UnconfirmedPublishes  # noqa: PLC0415 -- often not needed
+    def begin_batch(self, size: int) -> Window:
+        """Let this thread's publishes run ahead of their confirms, until `end_batch`."""
+        from .window import Window  # noqa: PLC0415 -- often not needed
 
-            created = UnconfirmedPublishes(self._channel, self)
-            if self.unconfirmed is None:  # another thread may have been faster
-                self.unconfirmed = created
-        return self.unconfirmed
+        window = Window(self._channel, self.confirms, size)
+        _batches.set((window, *_batches.get()))
+        self._open_batches.add(window)
+        self._channel.session.windows[window] = None
+        self._rebind()
+        return window
+
+    def end_batch(self, window: Window) -> None:
+        """End a batch."""
+        self._channel.session.windows.pop(window, None)
+        self._open_batches.discard(window)
+        _batches.set(tuple(each for each in _batches.get() if each is not window))
+        self._rebind()
+
+    def current_batch(self) -> Window | None:
+        """Return this thread's innermost batch on the channel, if it has one."""
+        for window in _batches.get():
+            if window in self._open_batches and window.owner == threading.get_ident():
+                return window
+        return None
+
+    def _send_in_any_batch(self, *message: Any) -> None:
+        """Publish a message while this or another thread has a batch."""
+        if (batch := self.current_batch()) is not None:
+            batch.send(*message)
+        else:
+            (self.confirms if self._shared is None else self._shared).send(*message)
+
+    def _own_windows(self) -> list[Window]:
+        """Return the windows that may hold this thread's messages, oldest first."""
+        thread = threading.get_ident()
+        batches = [
+            each for each in reversed(_batches.get())
+            if each in self._open_batches and each.owner == thread
+        ]  # fmt: skip
+        return batches if self._shared is None else [self._shared, *batches]
 
     # -- Returns
 
@@ -256,33 +266,31 @@ class Publisher:
         """Make a publish raise what a broker in this process has just decided."""
         if returned is None:
             raise nack_error(message.exchange, message.routing_key, 0)
-        if not self._channel.has_return_callbacks:
-            raise returned_error(returned)
-        self._tracked().hold()  # so that closing calls the callbacks, unless `drain_events` has
+        raise returned_error(returned)
 
     def on_returned(self, returned: Returned) -> None:
-        """Pass a returned message to the callbacks, to its publisher, or to a later call."""
+        """Pass a returned message to the callbacks, to its publisher, or to its commit."""
         channel, publishes = self._channel, self._channel.publishes
         if _is_rejection(returned):
             publishes.record_return(returned)
         elif channel.has_return_callbacks or not self.reports_failures:
             if (error := channel.dispatch_return(returned)) is not None:
                 raise error
-        elif not publishes.record_return(returned) and (
-            self.unconfirmed is not None or channel.transaction.enabled
-        ):
-            self._tracked().on_returned(returned)
-            if not channel.confirming:
-                channel.session.on_returned()
+        elif not publishes.record_return(returned) and channel.transaction.enabled:
+            self._committed_returns.append(returned)
 
     def raise_returns(self) -> None:
         """Raise for the messages that a commit has just returned."""
-        channel = self._channel
-        if self.reports_failures and not channel.has_return_callbacks:
-            if (local := channel.transport.local_channel) is not None:
-                local.read_confirms()
-            if self.unconfirmed:
-                self.unconfirmed.check()
+        if self.reports_failures and (local := self._channel.transport.local_channel) is not None:
+            local.read_confirms()
+        returns, self._committed_returns = self._committed_returns, []
+        if returns:
+            error, messages = returned_error(returns[0]), (each.message for each in returns)
+            name_messages(error, [
+                failed_message("rejected", it.exchange, it.routing_key, it.body, it.properties)
+                for it in messages
+            ])  # fmt: skip
+            raise error
 
     # -- Waiting
 
@@ -293,38 +301,30 @@ class Publisher:
                 "there are no confirms to wait for: remove confirm_publish=False, or call "
                 "confirm_select() before publishing"
             )
-        if self.unconfirmed is not None:
-            self.unconfirmed.wait(outstanding, timeout, timeout)
-            self.unconfirmed.check_other_threads(is_complete=not outstanding)
+        for window in self._own_windows():
+            window.wait_for_confirms(outstanding, timeout)
+        self.confirms.wait_for_abandoned(timeout)
+        self.wait_for_disk(timeout)
+
+    def wait_for_disk(self, timeout: float | None) -> None:
+        """Wait until a data directory has synced the messages that were sent without confirms."""
         channel, raw = self._channel, self._channel.transport
-        if channel.transaction.enabled or (raw.closed and self.unconfirmed is not None):
+        if channel.confirming or channel.transaction.enabled or not self.reports_failures:
             return
-        if channel.confirming:  # a publish whose `confirm_timeout` has expired leaves its confirm
-            is_stored = not raw.wait_for_confirms(outstanding, timeout)
-        elif raw.local_channel is not None or (
-            raw.socket_channel and raw.socket_channel.returns_rejected
-        ):
+        if raw.local_channel or (raw.socket_channel and raw.socket_channel.returns_rejected):
             raw = channel.usable_transport
             directory = raw.local_channel or raw.socket_channel
-            is_stored = directory is None or directory.confirm_earlier(timeout)
-        else:
-            return
-        if not is_stored:
-            raise MessageNacked("the broker could not store all messages")
+            if directory is not None and not directory.confirm_earlier(timeout):
+                raise MessageNacked("the broker could not store all messages")
 
     def wait_before_probe(self) -> None:
-        """Wait for RabbitMQ's confirms before a passive declaration, which may close the channel.
-
-        Its queues answer a publish asynchronously, so a nack could be lost with the channel.
-        """
-        raw = self._channel.transport
-        if self.unconfirmed and (socket := raw.socket_channel) and socket.may_be_clustered():
-            raw.wait_for_answers(0)
+        """Wait for pipelined publishes, which a failed passive declaration leaves unknown."""
+        for window in self._own_windows():
+            window.wait_before_probe()
 
     def finish(self) -> None:
-        """Wait a limited time for all confirms, and raise if any message has failed."""
-        if self.unconfirmed is not None:
-            finish_all([self.unconfirmed])
+        """Wait a limited time for pipelined publishes, and raise if any message has failed."""
+        finish_all(self._own_windows())
 
 
 def _is_rejection(returned: Returned) -> bool:

@@ -1,4 +1,4 @@
-"""Transactions on a blocking channel, which background confirms may have put in confirm mode.
+"""Transactions on a blocking channel, which an earlier publish may have put in confirm mode.
 
 AMQP cannot take a channel out of confirm mode, so `select` replaces the transport channel. That
 would requeue its deliveries. If it may have any, the publishes use a second channel instead, and
@@ -33,12 +33,12 @@ class Transactions:
     def select(self, call: Callable[[spec.MethodRecord], object]) -> None:
         """Put the channel in transaction mode. `call` executes a method and records its effect."""
         channel, publisher = self._channel, self._publisher
-        publisher.expects_returns = True
-        unconfirmed = publisher.unconfirmed
-        if not (channel.transaction.enabled or channel.confirming or unconfirmed is None):
+        channel.expects_returns = True
+        selected = publisher.confirms.selected
+        if not (channel.transaction.enabled or channel.confirming or selected is None):
             publisher.wait_for_confirms()
             raw = channel.usable_transport
-            if unconfirmed.has_selected_confirms(raw):
+            if raw is selected:
                 if raw.highest_tag or channel.consumers.active:
                     self._begin_split(raw)
                     return

@@ -142,8 +142,6 @@ class ChannelLifecycle:
         self.prefetch: Prefetch = ()
         self.transaction = Transaction()
         self.consumers = Consumers(scope, facade._on_queue_gone)
-        self._batch_sizes: list[int] = []
-        """The sizes of the open batches. Batches of different threads can end in any order."""
 
     def _handle(self, event: ChannelEvent) -> None:
         self.state = TRANSITIONS[self.state, event]
@@ -291,21 +289,6 @@ class ChannelLifecycle:
                 self.prefetch = *kept, method
             case _:
                 self._scope.topology.record(method, reply)
-
-    @property
-    def batch_size(self) -> int:
-        """The confirm window of the most recent open batch, or 0 if no batch is open."""
-        return next(reversed(self._batch_sizes), 0)
-
-    def begin_batch(self, size: int) -> None:
-        """Allow `size` unconfirmed publishes until `end_batch` is called with the same size."""
-        self._batch_sizes.append(size)
-        self.facade._on_state_change()
-
-    def end_batch(self, size: int) -> None:
-        """End a batch."""
-        self._batch_sizes.remove(size)
-        self.facade._on_state_change()
 
     # -- Consumers
 

@@ -216,6 +216,12 @@ class MemoryChannel:
         """Return `True` for an acked publish, `False` for a nacked one, or `None` if unknown."""
         return self.publish_tracker.answer(number)
 
+    def wait_for_answer(self, number: int, timeout: float | None = None) -> None:
+        """Wait for the confirm of a publish, and leave its result for `answer`."""
+        outstanding = self.publish_tracker.outstanding
+        if number in outstanding:
+            self._wait_for(lambda: number not in outstanding, timeout)
+
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Wait until at most `outstanding` publishes are unconfirmed."""
         confirms = self.publish_tracker

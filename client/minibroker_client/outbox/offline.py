@@ -86,6 +86,9 @@ class OfflineChannel:
         """Return `None`, because nothing is published on this channel."""
         return None
 
+    def wait_for_answer(self, number: int, timeout: float | None = None) -> None:
+        """Return immediately, because nothing is sent."""
+
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Return immediately, because nothing is published on this channel."""
 

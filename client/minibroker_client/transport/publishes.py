@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import chain
 from threading import RLock
 from typing import Any, Literal, cast
 
@@ -166,7 +167,7 @@ class PublishTracker:
         """The nacked sequence numbers that no caller has taken yet."""
         self._reasons: OrderedDict[int, tuple[str | Exception, bool]] = OrderedDict()
         self._max_reasons = max_reasons
-        self._waiting: dict[int, Waiter] = {}
+        self._waiting: dict[int, list[Waiter]] = {}
         self._threshold_waiters: list[tuple[int, Waiter]] = []
         self.last = 0
         """The sequence number of the latest publish."""
@@ -230,8 +231,7 @@ class PublishTracker:
             del outstanding[each]
         if self._waiting:
             for each in numbers:
-                callback = self._waiting.pop(each, None)
-                if callback is not None:
+                for callback in self._waiting.pop(each, ()):
                     callback(True)
         if self._threshold_waiters:
             waiters, self._threshold_waiters = self._threshold_waiters, []
@@ -250,12 +250,9 @@ class PublishTracker:
         return numbers
 
     def when_confirmed(self, number: int, callback: Waiter) -> None:
-        """Call `callback` once when a publish is confirmed, or now if it already is.
-
-        Each publish can have only one callback.
-        """
+        """Call `callback` once when a publish is confirmed, or now if it already is."""
         if number in self.outstanding:
-            self._waiting[number] = callback
+            self._waiting.setdefault(number, []).append(callback)
         else:
             callback(True)
 
@@ -269,7 +266,7 @@ class PublishTracker:
     def abandon(self) -> None:
         """Notify all waiters that no more confirms will arrive."""
         callbacks = [
-            *self._waiting.values(),
+            *chain.from_iterable(self._waiting.values()),
             *(callback for _, callback in self._threshold_waiters),
         ]
         self._waiting.clear()
@@ -279,7 +276,11 @@ class PublishTracker:
 
     def remove_waiter(self, callback: Waiter) -> None:
         """Unregister a callback."""
-        self._waiting = {key: each for key, each in self._waiting.items() if each is not callback}
+        self._waiting = {
+            number: others
+            for number, callbacks in self._waiting.items()
+            if (others := [each for each in callbacks if each is not callback])
+        }
         self._threshold_waiters = [
             (limit, each) for limit, each in self._threshold_waiters if each is not callback
         ]

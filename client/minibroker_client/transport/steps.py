@@ -179,8 +179,12 @@ class SocketChannel(Protocol):
         """
         ...
 
-    def select_background_confirms(self) -> None:
-        """Enter confirm mode without a round trip. `publish` then leaves reading to its caller."""
+    def track_confirms(self) -> None:
+        """Enter confirm mode without a round trip, for a caller that waits for every confirm.
+
+        A return that the publish tracker expects is then recorded as soon as it is read, instead of
+        being passed to the listener. While a confirm is outstanding, `publish` does not read.
+        """
 
     def read_confirms(self, dispatch: bool = True) -> bool:
         """Read what has arrived, and return whether any returned message awaits its dispatch."""
@@ -200,14 +204,6 @@ class SocketChannel(Protocol):
         The timeout of `publish` covers both flow control and a full send buffer. Call this first to
         give flow control a different one. Only for the blocking client.
         """
-
-    def wait_unless_stalled[T](self, wait: Callable[[float], T], timeout: float) -> T:
-        """Call `wait(seconds)` until it returns, on behalf of a publish that has a `timeout`.
-
-        Raises `TimeoutError` or `PublisherBlocked` if the broker has stopped reading. A confirm
-        that is only slow is no error. Only for the blocking client.
-        """
-        ...
 
     def consume_with_prefetch(
         self, method: spec.BasicConsume, callback: Callable[[Any], None], prefetch_count: int

@@ -1,4 +1,4 @@
-"""With default settings, a publish that returns has arrived, or the program finds out."""
+"""With default settings, a publish that returns has arrived, and any other one raises."""
 
 from contextlib import suppress
 from uuid import uuid4
@@ -29,11 +29,6 @@ def default(connection):
     return channel
 
 
-def publish_and_close(connection, channel, *message, **options):
-    channel.publish(*message, **options)
-    connection.close()
-
-
 def bodies_of(error):
     return [each.message.body for each in error.failed_messages]
 
@@ -47,11 +42,11 @@ def bodies_of(error):
         pytest.param("amq.direct", "q", True, MessageReturned, id="mandatory"),
     ],
 )
-def test_a_refusal_is_raised_by_the_publish_or_by_closing(
+def test_a_refusal_is_raised_by_the_publish(
     connection, default, exchange, key, mandatory, expected
 ):
     with pytest.raises(expected) as raised:
-        publish_and_close(connection, default, exchange, key, b"1", mandatory=mandatory)
+        default.publish(exchange, key, b"1", mandatory=mandatory)
     if isinstance(default, BlockingChannel):
         assert [each[:2] for each in raised.value.failed_messages] == [(exchange, key)]
         assert bodies_of(raised.value) == [b"1"]
@@ -63,38 +58,27 @@ def test_a_full_queue_is_reported(connection, default, endpoint):
     default.declare_queue("small", durable=True, arguments=FULL)
     default.publish("", "small", b"1")
     with pytest.raises(MessageNacked, match="full"):
-        publish_and_close(connection, default, "", "small", b"2")
+        default.publish("", "small", b"2")
     assert endpoint.take_all("small") == [b"1"]
 
 
 @pytest.mark.core
-@blocking_only
-def test_the_call_itself_raises_unless_the_broker_is_a_server(default, endpoint):
-    if endpoint.proxy is not None:
-        default.publish("", "odrers", b"1")
+def test_a_failure_does_not_affect_the_next_message(default, endpoint):
     with pytest.raises(MessageReturned, match=r"there is no queue 'odrers'.* mandatory=False"):
-        default.wait_for_confirms() if endpoint.proxy else default.publish("", "odrers", b"1")
-    default.publish("", "q", b"2")  # the failure is reported once
-    default.wait_for_confirms()
+        default.publish("", "odrers", b"1")
+    default.publish("", "q", b"2")
     assert endpoint.take_all("q") == [b"2"]
 
 
 @pytest.mark.core
 @blocking_only
-def test_each_message_around_a_channel_error_arrives_or_is_named(connection, default, endpoint):
-    named = []
-    for number, exchange in enumerate(["", "shpo", "", "", ""]):
-        try:
-            default.publish(exchange, "q", b"%d" % number)
-        except NotFound as error:
-            named += bodies_of(error)
-    try:
-        connection.close()
-    except NotFound as error:
-        named += bodies_of(error)
-    assert b"1" in named
-    assert len(set(named)) == len(named)
-    assert {*named, *endpoint.take_all("q")} == {b"0", b"1", b"2", b"3", b"4"}
+def test_a_channel_error_fails_only_its_own_message(default, endpoint):
+    default.publish("", "q", b"0")
+    with pytest.raises(NotFound) as raised:
+        default.publish("shpo", "q", b"1")
+    default.publish("", "q", b"2")
+    assert bodies_of(raised.value) == [b"1"]
+    assert endpoint.take_all("q") == [b"0", b"2"]
 
 
 @pytest.mark.core
@@ -102,8 +86,6 @@ def test_a_deleted_queue_that_the_program_has_described_is_declared_again(
     connection, default, endpoint
 ):
     default.publish("", "q", b"0")
-    if isinstance(default, BlockingChannel):
-        default.wait_for_confirms()
     endpoint.observer.delete_queue("q")
     for body in (b"1", b"2", b"3"):
         default.publish("", "q", body)
@@ -131,7 +113,7 @@ def test_some_queues_are_not_declared_again(connection, default, endpoint, reaso
     (default if reason == "deleted here" else endpoint.observer).delete_queue("gone")
     mandatory = True if reason == "mandatory" else None
     with pytest.raises(MessageReturned):
-        publish_and_close(connection, default, "", "gone", b"1", mandatory=mandatory)
+        default.publish("", "gone", b"1", mandatory=mandatory)
     assert not endpoint.has_queue("gone")
 
 
@@ -157,12 +139,12 @@ def test_a_reply_to_a_caller_that_has_gone_is_no_error(connection, default):
     request = default.get("q", no_ack=True)
     is_blocking = isinstance(default, BlockingChannel)
     address = request.properties["reply_to"] if is_blocking else request.reply_to
-    publish_and_close(connection, default, "", address, b"reply")
+    default.publish("", address, b"reply")
 
 
 def test_a_correlation_id_does_not_make_a_described_queue_optional(connection, default, endpoint):
     endpoint.observer.delete_queue("q")
-    publish_and_close(connection, default, "", "q", b"1", {"correlation_id": "trace"})
+    default.publish("", "q", b"1", {"correlation_id": "trace"})
     assert endpoint.take_all("q") == [b"1"]
 
 
@@ -170,11 +152,10 @@ def test_a_correlation_id_does_not_make_a_described_queue_optional(connection, d
 @blocking_only
 def test_retry_does_not_wait_for_room_in_a_full_queue(connection):
     queue = connection.real.SimpleQueue("small", queue_args=FULL)
-    with pytest.raises(MessageNacked) as raised, connection.real:  # noqa: PT012 -- any call may raise
-        for number in range(50):
-            queue.put(number, retry=True)
-    named = [each.message.payload for each in raised.value.failed_messages]
-    assert sorted(named) == list(range(1, number + 1))
+    queue.put(0, retry=True)
+    with pytest.raises(MessageNacked) as raised:
+        queue.put(1, retry=True)
+    assert bodies_of(raised.value) == [b"1"]
 
 
 @blocking_only
@@ -194,13 +175,13 @@ def test_a_message_whose_declaration_fails_is_named(default):
 def test_a_correlation_id_does_not_make_a_message_a_reply(connection, default, reply_to):
     properties = {"correlation_id": "7", **reply_to}
     with pytest.raises(MessageReturned):
-        publish_and_close(connection, default, "", "service", b"1", properties)
+        default.publish("", "service", b"1", properties)
 
 
-def test_a_return_callback_runs_even_if_the_program_only_publishes(connection, default):
+def test_a_return_callback_runs_before_publish_returns(connection, default):
     returned = []
     default.on_return(returned.append)
-    publish_and_close(connection, default, "", "odrers", b"1")
+    default.publish("", "odrers", b"1")
     assert [each.routing_key for each in returned] == ["odrers"]
 
 
@@ -226,10 +207,9 @@ def test_fire_and_forget_has_no_confirms_to_wait_for(client, endpoint):
 
 @pytest.mark.needs("length_limit")
 @blocking_only
-@pytest.mark.parametrize("options", [{}, {"confirm_window": 100}], ids=["default", "window"])
 @pytest.mark.parametrize("end", ["wait", "batch", "channel", "connection", "pool"])
-def test_each_way_to_finish_reports_a_rejection(client, endpoint, options, end):
-    connection = client.connect(endpoint, **options).real
+def test_each_way_to_finish_reports_a_rejection_in_a_window(client, endpoint, end):
+    connection = client.connect(endpoint, confirm_window=100).real
     endpoint.observer.declare_queue("small", durable=True, arguments=FULL)
     endpoint.fill("small", [b"1"])
     with connection.Pool(1) as pool:
@@ -240,8 +220,8 @@ def test_each_way_to_finish_reports_a_rejection(client, endpoint, options, end):
             "batch": producer.batch().flush,
             "channel": producer.channel.close,
         }.get(end, used.release)
-        with pytest.raises(MessageNacked) as raised:  # noqa: PT012 -- either call may raise
-            producer.publish(b"2")
+        producer.publish(b"2")
+        with pytest.raises(MessageNacked) as raised:
             finish()
         assert [(each.message.body, each.state) for each in raised.value.failed_messages] == [
             (b"2", "rejected")
@@ -253,23 +233,12 @@ def test_each_way_to_finish_reports_a_rejection(client, endpoint, options, end):
 
 @pytest.mark.core
 @blocking_only
-@pytest.mark.parametrize("end", ["publish", "wait", "close"])
-def test_retry_loses_nothing_with_the_connection(connection, default, endpoint, end):
-    publish, bodies = default.producer(routing_key="q"), [b"%d" % each for each in range(6)]
-    publish(bodies[0], retry=True)
-    default.wait_for_confirms()
-    if endpoint.proxy is not None:
-        endpoint.proxy.discarding = True
-    for body in bodies[1:5]:
-        publish(body, retry=True)
-    endpoint.proxy.cut_and_resume() if endpoint.proxy else endpoint.cut()
-    if end == "publish":
-        publish(bodies[5], retry=True)
-    if end == "wait" and endpoint.proxy is not None:
-        connection.real.wait_for_confirms(timeout=30)
-    else:
-        connection.close()
-    assert endpoint.take_all("q") == bodies[: 6 if end == "publish" else 5]
+def test_retry_publishes_again_after_a_connection_loss(default, endpoint):
+    publish = default.producer(routing_key="q")
+    publish(b"0", retry=True)
+    endpoint.cut()
+    publish(b"1", retry=True)
+    assert endpoint.take_all("q") == [b"0", b"1"]
 
 
 @pytest.mark.needs("transactions")

@@ -8,6 +8,7 @@ import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -106,9 +107,8 @@ def test_a_draining_thread_may_republish_another_threads_return(
     assert channel.queue_declare("q", passive=True).message_count == 1
 
 
-@pytest.mark.parametrize("other", ["drain_events", "wait_for_confirms"])
 def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
-    connection: Connection, other: str, monkeypatch: pytest.MonkeyPatch
+    connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel = connection.default_channel
     channel.confirm_select()
@@ -123,7 +123,9 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
 
     def read() -> None:
         try:
-            getattr(connection, other)(TIMEOUT)
+            while not recorded:
+                with suppress(TimeoutError):
+                    connection.drain_events(0.005)
         except MessageReturned as error:
             stolen.append(error)
 
@@ -350,7 +352,8 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
 
         def interrupted(data: bytes) -> None:
             protocol.receive = receive
-            channel.publish("", "q", b"from the handler")
+            with pytest.raises(RuntimeError, match="still sent"):
+                channel.publish("", "q", b"from the handler")
             with pytest.raises(RuntimeError, match="Set a flag"):
                 channel.declare_queue("q", passive=True)
             connection.close()

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from minibroker.common.signals import reraise_interrupt, suppress_errors
+from minibroker.common.signals import reraise_interrupt
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import FRAME_END, METHOD
 from minibroker.wire.amqp.frames import method_frame
@@ -86,8 +86,8 @@ class ProtocolChannel:
         """Creates a consumer's delivery. On a bridge's channel, it adds the last `bridge.entry`."""
         self.publish_tracker = PublishTracker()
         self.confirming = False
-        self.has_background_confirms = False
-        """Whether the client, and not the application, has selected confirm mode."""
+        self._is_tracked = False
+        """Whether `track_confirms` was called."""
         self._close_reason: Exception | None = None
         self.tag_offset = 0
         """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
@@ -158,8 +158,6 @@ class ProtocolChannel:
         """
         if type(method) is spec.BasicQos:
             return self._wait_until_deadline(self.request(method))
-        if type(method) is spec.ConfirmSelect:
-            self.has_background_confirms = False
         return self.connection.shell.perform(self.request(method))
 
     def _wait_until_deadline(self, pending: PendingAnswer) -> Any:
@@ -181,7 +179,6 @@ class ProtocolChannel:
         with self.connection.guard:
             if self.closed:
                 raise self._closed_error()
-            pending.last_publish = self.publish_tracker.last
             self.connection.put(data, pending, self.waiting)
         return pending
 
@@ -225,8 +222,7 @@ class ProtocolChannel:
         if type(body) is not bytes:
             body = body_bytes(body)
         shell = connection.shell
-        in_background = self.has_background_confirms
-        if not in_background:
+        if not (self._is_tracked and self.publish_tracker.outstanding):  # or its wait reads soon
             shell.read_available()
         if connection.blocked is not None and not self.is_exempt(properties):
             self.before_publish(timeout)
@@ -237,17 +233,17 @@ class ProtocolChannel:
         confirming = self.confirming
         with connection.guard:
             number = connection.add_publish(self, pieces, size, confirming)
-            done = shell.push(confirming and not in_background)
+            done = shell.push(confirming)
         if not done:
             self.wait_until_sent(timeout, number)
         return number
 
-    def select_background_confirms(self) -> None:
+    def track_confirms(self) -> None:
         """Enter confirm mode without a round trip. See `SocketChannel`."""
         with self.connection.guard:
             if not self.confirming:
                 self.request(spec.ConfirmSelect()).abandoned = True
-                self.confirming = self.has_background_confirms = True
+            self.confirming = self._is_tracked = True
 
     def read_confirms(self, dispatch: bool = True) -> bool:
         """Read what has arrived. See `SocketChannel`."""
@@ -323,28 +319,18 @@ class ProtocolChannel:
             pending = self.request(spec.BasicCancel(""))
         return connection.shell.perform(pending, deadlines.REPLY_GRACE)
 
-    def wait_unless_stalled(self, wait: Callable[[float], Any], timeout: float) -> Any:
-        """Repeat a wait for confirms while the broker reads. See `SocketChannel`."""
-        while True:
-            with suppress_errors(TimeoutError):
-                return wait(timeout or deadlines.REPLY_GRACE)
-            try:
-                self.probe()
-            except TimeoutError:
-                reraise_interrupt()
-                with suppress_errors(TimeoutError):
-                    return wait(0)
-                raise self._stall_error(timeout) from None
-
-    def _stall_error(self, timeout: float) -> Exception:
-        return stall_error(timeout, 0, self.connection.blocked)
-
     def answer(self, number: int) -> bool | None:
         """Return whether a publish was acked, or `None` if it is unconfirmed.
 
         See `TransportChannel`.
         """
         return self.publish_tracker.answer(number)
+
+    def wait_for_answer(self, number: int, timeout: float | None = None) -> Any:
+        """Wait for one confirm, and leave its result for `answer`. See `ClientChannel`."""
+        return self._wait(
+            partial(self.publish_tracker.when_confirmed, number), lambda: None, timeout
+        )
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> Any:
         """Wait until at most `outstanding` publishes are unconfirmed. See `TransportChannel`."""
@@ -700,7 +686,7 @@ class ProtocolChannel:
         returned = Returned(SocketDelivery(0, False, route, body), code, text)
         if self.listener.at_once:
             self.listener.returned(returned)
-        else:
+        elif not (self._is_tracked and self.publish_tracker.record_return(returned)):
             self.connection.urgent.append(partial(self.listener.returned, returned))
 
     def _notify_cancelled(self, tag: str, ended: Subscription | None) -> None:
@@ -739,8 +725,6 @@ class ProtocolChannel:
         """Handle the broker's `channel.close`: fail a waiting call, or else the next call."""
         del self.connection.channels[self.number]
         self._close_reason = error
-        if self.has_background_confirms:
-            self._confirm_before_failed_request(error)
         self.closed = True
         self._discard_prefetched()
         if not self.fail_all(error):
@@ -748,17 +732,6 @@ class ProtocolChannel:
         if self.error is not None or self.listener.closed is not None:
             self.connection.inbox.append(partial(self._notify_closed, error))
         self.listener.ended()
-
-    def _confirm_before_failed_request(self, error: Exception) -> None:
-        """Count the publishes ahead of a rejected request as accepted.
-
-        The broker has routed them, because it handles a channel's methods in order. It would have
-        confirmed them once they were on disk, but sends nothing more on a closed channel.
-        """
-        method = error.method if isinstance(error, exceptions.AMQPError) else ""
-        last = next((each.last_publish for each in self.waiting if each.method == method), 0)
-        if last:
-            self.publish_tracker.record_confirm(last, True, True)
 
     def fail_all(self, error: Exception) -> bool:
         """Fail all pending requests and confirm waits, and return whether one received `error`.

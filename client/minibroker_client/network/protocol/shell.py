@@ -42,10 +42,7 @@ def stall_error(timeout: float, number: int | None, blocked: str | None) -> Time
 class PendingAnswer:
     """A minimal future for one broker reply. `done` is set once it has a value or an error."""
 
-    __slots__ = (
-        "abandoned", "callback", "convert", "done", "error", "last_publish", "method", "tag",
-        "value",
-    )  # fmt: skip
+    __slots__ = "abandoned", "callback", "convert", "done", "error", "method", "tag", "value"
 
     def __init__(
         self, method: str, convert: Callable[[Any], Any] | None = None, tag: str = ""
@@ -58,8 +55,6 @@ class PendingAnswer:
         """Converts the reply to `value` as soon as it is parsed, because later frames in the same
         read may depend on the conversion's side effects.
         """
-        self.last_publish = 0
-        """The sequence number of the channel's last publish before the request."""
         self.done = False
         self.abandoned = False
         """Whether the caller has stopped waiting, so that it cannot receive an error."""

@@ -1,4 +1,4 @@
-"""Publishing to a server with default settings, when the server or the network fails."""
+"""Publishing to a server with `confirm_window`, when the server or the network fails."""
 
 import gc
 import subprocess
@@ -12,7 +12,7 @@ from itertools import count
 import pytest
 
 from minibroker_client import Connection, Queue
-from minibroker_client.blocking import closing, unconfirmed
+from minibroker_client.blocking import closing, shared_window, window
 from minibroker_client.exceptions import (
     ConnectionLost,
     MessageReturned,
@@ -26,7 +26,7 @@ from minibroker_client.utils.limits import TokenBucket
 
 from ...support.waiting import TIMEOUT, wait_until
 
-QUICK = {"interval_start": 0, "interval_step": 0.005, "interval_max": 0.02}
+QUICK = {"interval_start": 0, "interval_step": 0.005, "interval_max": 0.02, "confirm_window": 100}
 
 
 @pytest.fixture
@@ -62,18 +62,6 @@ def lose(connection, proxy):
     wait_until(lambda: connection._engine.notice_loss() or not connection.connected)
 
 
-def test_the_next_publish_raises_instead_of_sending(connection, publish, real_broker):
-    publish(1, routing_key="odrers")
-    connection.default_channel.qos(0)  # a round trip, so the return has arrived
-    with pytest.raises(MessageReturned, match="1 to queue 'odrers', 1 to queue 'q'") as raised:
-        publish(2)
-    assert failed(raised) == [(1, "rejected"), (2, "unsent")]
-    for each in raised.value.failed_messages:
-        connection.default_channel.basic_publish(each.message, each.exchange, "q")
-    connection.wait_for_confirms()
-    assert stored(real_broker) == [1, 2]
-
-
 @pytest.mark.parametrize("call", ["publish", "wait_for_confirms", "close", "after a reconnect"])
 def test_messages_that_were_lost_with_the_connection_are_named(connection, publish, proxy, call):
     publish(0)
@@ -97,9 +85,8 @@ def test_a_retry_does_not_hide_the_loss_of_an_earlier_message(connection, publis
     assert failed(raised) == [(1, "unknown"), (2, "unsent")]
 
 
-@pytest.mark.parametrize("window", [0, 100])
-def test_any_reconnect_sends_the_messages_with_retry_again(proxy, scheme, real_broker, window):
-    options = {**QUICK, "recover": True, "confirm_window": window}
+def test_any_reconnect_sends_the_messages_with_retry_again(proxy, scheme):
+    options = {**QUICK, "recover": True}
     with Connection(proxy.url(scheme), transport_options=options) as connection:
         received = []
         with connection.Consumer(Queue("q"), callbacks=[lambda body, _: received.append(body)]):
@@ -128,15 +115,6 @@ def test_closing_gives_up_on_reconnecting(connection, publish, proxy):
     with pytest.raises(OperationalError) as raised:
         connection.close()
     assert failed(raised) == [(1, "unknown")]
-
-
-def test_a_wait_that_times_out_leaves_the_message_to_a_later_call(connection, publish, proxy):
-    proxy.discarding = True
-    with pytest.raises(TimeoutError):
-        publish(1, confirm_timeout=0.01)
-    lose(connection, proxy)
-    with pytest.raises(ConnectionLost):
-        connection.close()
 
 
 @pytest.mark.parametrize("block", ["connection", "channel", "producer pool", "finally"])
@@ -182,32 +160,25 @@ def test_a_pooled_producer_reports_on_release_and_frees_its_slot(connection, rea
         assert stored(real_broker) == [2]
 
 
-def test_a_caller_that_waits_for_a_reply_learns_that_its_request_was_returned(connection, publish):
-    publish(1, routing_key="service", reply_to="q")
-    with pytest.raises(MessageReturned):
-        connection.drain_events(TIMEOUT)
-
-
 def test_an_unreferenced_connection_lives_until_its_messages_are_confirmed(
     proxy, scheme, real_broker
 ):
-    connection = Connection(proxy.url(scheme))
+    connection = Connection(proxy.url(scheme), transport_options=QUICK)
     connection.SimpleQueue("q").put(1)
-    publishes = weakref.ref(connection.default_channel._publisher.unconfirmed)
+    publishes = weakref.ref(connection.default_channel._publisher._shared)
     del connection
     gc.collect()
     wait_until(lambda: publishes().poll(float("inf")) or not publishes().is_held)
     assert stored(real_broker) == [1]
-    assert publishes() not in unconfirmed._awaiting_confirms
-    publishes()._engine.connection.close()
+    assert publishes() not in shared_window._awaiting_confirms
+    publishes()._channel.engine.connection.close()
 
 
-@pytest.mark.parametrize("limit", ["DEFAULT_WINDOW", "MAX_BYTES"])
-def test_the_unconfirmed_messages_are_bounded(connection, publish, monkeypatch, limit):
-    monkeypatch.setattr(unconfirmed, limit, 10)
+def test_the_size_of_the_unconfirmed_messages_is_bounded(connection, publish, monkeypatch):
+    monkeypatch.setattr(window, "MAX_BYTES", 10)
     for _ in range(100):
         publish(1)
-        assert len(connection.default_channel._publisher.unconfirmed._current[1]) <= 20
+        assert len(connection.default_channel._publisher._shared._sent) < 10
 
 
 def test_threads_that_share_a_channel_lose_nothing_through_cuts(connection, proxy, real_broker):
@@ -296,7 +267,8 @@ import multiprocessing, sys
 from minibroker_client import Connection
 
 def publish():
-    Connection(sys.argv[1]).Producer().publish(1, sys.argv[2])
+    options = {"confirm_window": 100}
+    Connection(sys.argv[1], transport_options=options).Producer().publish(1, sys.argv[2])
 
 if sys.argv[3] == "child":
     child = multiprocessing.get_context("fork").Process(target=publish)
