@@ -30,7 +30,7 @@ from .exceptions import (
 )
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .lifecycle.failures import failed_message
-from .lifecycle.named_queues import OwnQueue, requires_queue
+from .lifecycle.named_queues import OwnQueue, declared_destination, requires_queue
 from .message import Message, copied
 from .queue import Queue
 from .serialization import dumps
@@ -202,7 +202,9 @@ class Producer:
             delivery_mode: 1 or `"transient"`, or 2 or `"persistent"`. Defaults to the exchange's
                 mode, or to persistent.
             mandatory: Report an unroutable message as an error. By default this is true for the
-                default exchange, unless the message is a reply.
+                default exchange, unless the message is a reply, and for a message that matches
+                the binding of a queue in `declare`. A declared queue that has vanished is then
+                declared again.
             immediate: Must be false.
             priority: The message priority, from 0 to 255.
             content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
@@ -474,9 +476,14 @@ class Producer:
             with ReplyDeadline(request.timeout):
                 channel, record = self._declare_for(request)
             timeout = channel._client._engine.time_left()
+        own = self._own
+        if request.declare and request.exchange:
+            queues = [each.name for each in request.declare if isinstance(each, Queue)]
+            route = request.exchange, request.routing_key, record
+            own = declared_destination(*route, channel._publisher.topology, queues) or own
         channel._publisher.publish(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
-            request.confirm_timeout, self._own,
+            request.confirm_timeout, own,
         )  # fmt: skip
         if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
             self._fast_channel = channel

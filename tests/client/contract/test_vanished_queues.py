@@ -6,7 +6,6 @@ from minibroker_client import Exchange, Producer, Queue, binding
 
 from .clients import BlockingChannel
 
-pytestmark = pytest.mark.parametrize("client", ["asyncio"], indirect=True)
 MATCH_ALL = {"x-match": "all", "format": "mp4", "height": 720}
 ROUTES = {
     "direct": ({"routing_key": "video"}, {"routing_key": "video"}),
