@@ -25,6 +25,7 @@ from .declaring import maybe_declare
 from .exceptions import (
     MiniBrokerClientError,
     NotBoundError,
+    NotPublished,
     RecoverableConnectionError,
     RecoveryIncomplete,
 )
@@ -38,6 +39,7 @@ from .settings.queue_arguments import milliseconds
 from .settings.spelling import suggest_keywords
 from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
 from .transport.deadlines import ReplyDeadline
+from .transport.declaration_scope import declaring
 from .transport.property_records import PerMessageProperties, make_record, with_message_properties
 
 if TYPE_CHECKING:
@@ -494,11 +496,25 @@ class Producer:
         if self.auto_declare and self._exchange.name:
             needed = [*needed, self._exchange]
         if needed:
-            self._declare_all(needed, channel)
+            if channel._client.capabilities._is_backend:
+                self._declare_on_backend(needed, channel, request.timeout)
+            else:
+                self._declare_all(needed, channel)
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if (own := request.own) is not None:
             record = with_message_properties(record, *own) or self._record(kind, own)
         return channel, record
+
+    def _declare_on_backend(
+        self, needed: list[Exchange | Queue], channel: Channel, timeout: float | None
+    ) -> None:
+        """Declare entities within a publish's timeout, and wait once for their new bindings."""
+        try:
+            with declaring(timeout):
+                self._declare_all(needed, channel)
+        except NotPublished:
+            channel._client.declared_entities.clear()  # the next publish completes the wait
+            raise
 
     def _declare_all(self, needed: list[Exchange | Queue], channel: Channel) -> None:
         """Declare the entities that have not yet been declared on this connection.

@@ -14,6 +14,7 @@ from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, NotFound, RecoverableConnectionError
 from ..transport.base import Arguments, Delivery, Listener
+from ..transport.declaration_scope import without_waiting
 from ..transport.publishes import PublishTracker
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .consumers import (
@@ -374,7 +375,8 @@ class ChannelLifecycle:
     async def declare_again(self, exchange: str, routing_key: str) -> bool:
         """Recreate the missing queue of a returned message, and return whether that succeeded."""
         methods = redeclarations(self._scope.topology, exchange, routing_key)
-        return bool(methods) and await self.rejection_of(*methods) is None
+        with without_waiting():
+            return bool(methods) and await self.rejection_of(*methods) is None
 
     async def restart_consumer(self, tag: str) -> None:
         """Start a consumer that has just become active again."""

@@ -91,6 +91,17 @@ def test_publish_times_out(backend, queue, options, timeouts):
     backend.assert_stored_once(queue)
 
 
+@pytest.mark.sample(2)
+def test_a_publish_times_out_in_its_declarations(backend, queue):
+    with Connection(backend.url, transport_options=backend.options) as connection:
+        producer = connection.Producer(routing_key=queue)
+        producer.publish("before", declare=[Queue(queue)])
+        with backend.frozen(), pytest.raises(TimeoutError, match="was not published"):
+            producer.publish("timed out", declare=[Queue(f"{queue}.other")], timeout=SHORT)
+        producer.publish("after", timeout=LONG)
+    backend.assert_stored_once(queue)
+
+
 def test_wait_for_confirms_times_out(backend, queue):
     options = backend.options | CONFIRM | {"confirm_window": 10}
     with Connection(backend.url, transport_options=options) as connection:

@@ -101,6 +101,16 @@ def test_an_existing_binding_waits_only_while_it_is_new(backend, waits, monkeypa
 
 
 @pytest.mark.parametrize("kind", BILLED)
+def test_a_publish_waits_once_for_its_declarations_but_not_past_its_timeout(backend, waits):
+    producer, queues = backend.connect().Producer(), [with_bindings("a"), with_bindings("b")]
+    with pytest.raises(TimeoutError, match="before a new binding was effective"):
+        producer.publish("late", routing_key="a", declare=queues, timeout=4)
+    producer.publish("sent", routing_key="a", declare=[*queues, with_bindings("c")])
+    assert len(waits) == 2
+    assert backend.get(queues[0](producer.channel)).payload == "sent"
+
+
+@pytest.mark.parametrize("kind", BILLED)
 def test_a_recovery_does_not_wait(backend, waits):
     connection = backend.connect(**RECOVER)
     connection.Consumer(with_bindings("", exclusive=True)).consume()
