@@ -183,6 +183,8 @@ class Channel:
         self._directory_id = self._transport.directory_id
         self._shell = cast("AsyncShell[ChannelIO]", lifecycle.source)
         self._settled = self._shell.settled(self._transport)
+        is_immediate = self._shell.confirms_at_once(self._transport)
+        self._has_late_confirms = lifecycle.confirming and not is_immediate
         capabilities = get_transport(self._client._urls[0].transport).capabilities
         self._default_mandatory = lifecycle.confirming and default_mandatory(capabilities)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
@@ -571,13 +573,13 @@ class Channel:
         self, message: Content, mandatory: bool | None, limit: PublishTimeout | None
     ) -> None:
         """Publish a message, and again after a failure that is not the message's own."""
-        if confirming := self._lifecycle.confirming:
+        if is_gated := self._has_late_confirms:
             await self._gate.enter(message)
         try:
             while True:
                 raw = self._transport
                 if raw.closed:
-                    raw = await self._ready(reopen=confirming)
+                    raw = await self._ready(reopen=self._confirming)
                 try:
                     return await self._publish_once(raw, message, mandatory, limit)
                 except ERRORS as error:
@@ -591,7 +593,7 @@ class Channel:
                         raise
                 return await self._publish_alone(message, mandatory, limit)
         finally:
-            if confirming:
+            if is_gated:
                 self._gate.leave()
 
     async def _publish_alone(
