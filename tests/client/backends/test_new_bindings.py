@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker_client import Exchange, Queue, aio, binding
+from minibroker_client import Exchange, JobClient, Queue, Worker, aio, binding
 from minibroker_client.backends.core import topology_cache
 from minibroker_client.backends.servicebus import topology_log
 from minibroker_client.backends.sqs import tags
@@ -67,6 +67,19 @@ def subscribe_with_asyncio(backend):
     asyncio.run(subscribe())
 
 
+def start_worker(backend):
+    worker = Worker(backend.url, transport_options=backend.options)
+    for name in ("audit", "search"):
+        worker.handler(with_bindings(name))(print)
+    with worker:
+        pass
+
+
+def send_job(backend):
+    with JobClient(backend.url, transport_options=backend.options) as client:
+        client.send(with_bindings("audit"), "job")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("subscribe", [subscribe_blocking, subscribe_with_asyncio])
 def test_the_next_publish_uses_another_clients_new_binding(backend, waits, subscribe):
@@ -81,7 +94,7 @@ def test_the_next_publish_uses_another_clients_new_binding(backend, waits, subsc
 
 
 @pytest.mark.parametrize("kind", BILLED)
-@pytest.mark.parametrize("declare", [subscribe_blocking])
+@pytest.mark.parametrize("declare", [subscribe_blocking, start_worker, send_job])
 def test_several_bindings_share_one_wait(backend, waits, declare):
     declare(backend)
     assert len(waits) == 1

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent import futures
 from concurrent.futures import Executor, Future
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -23,6 +24,7 @@ from minibroker.wire.amqp import spec
 from ...exceptions import ConnectionLost, MiniBrokerClientError, RecoverableConnectionError
 from ...remote.driver import Features, SupportsCountLimit
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
+from ...transport.declaration_scope import async_declaring
 from ...transport.steps import MaybeAwaitable
 from .base import AsyncShell
 from .call_queue import CALL, GET, SEND, CallQueue
@@ -87,7 +89,14 @@ class ThreadedChannel:
 
     def call(self, method: spec.MethodRecord) -> Awaitable[Any]:
         """Execute an AMQP method and return the record of its reply."""
+        if isinstance(method, spec.QueueBind | spec.ExchangeBind):
+            return self._bind(method)
         return self._shell.call(partial(self.raw.call, method))
+
+    async def _bind(self, method: spec.MethodRecord) -> Any:
+        """Create a binding, and wait until it is effective without occupying the thread."""
+        async with async_declaring():
+            return await self._shell.call(partial(copy_context().run, self.raw.call, method))
 
     def publish(
         self,
