@@ -11,14 +11,10 @@ import asyncio
 from collections import deque
 from typing import Any
 
-from minibroker.wire.properties import PSEUDO_QUEUE
+from ..lifecycle.message_kinds import MAX_KINDS, Kind, kind_of
 
 type Content = tuple[str, str, bytes, dict[str, Any]]
 """A message's exchange, routing key, body and properties."""
-type Kind = tuple[object, ...]
-MAX_KINDS = 1024
-MAX_TTL_DIGITS = 11
-"""Every expiration of this length is below RabbitMQ's limit of ten years."""
 
 
 class PublishGate:
@@ -35,7 +31,8 @@ class PublishGate:
 
     async def enter(self, message: Content) -> None:
         """Wait until a message may be sent, and count it in `active` until `leave` is called."""
-        kind = _kind_of(message)
+        exchange, _, body, properties = message
+        kind = kind_of(exchange, body, properties.get)
         if not self._suspended and self._try_to_admit(kind):
             return
         turn = asyncio.get_running_loop().create_future()
@@ -74,19 +71,3 @@ class PublishGate:
             self.kinds.add(kind)
         self.active += 1
         return True
-
-
-def _kind_of(message: Content) -> Kind:
-    """Return a value that two messages share if the broker accepts both of them or neither."""
-    exchange, _, body, properties = message
-    headers, ttl = properties.get("headers") or {}, str(properties.get("expiration") or 0)
-    return (
-        exchange,
-        max(len(body) - 1, 0) >> 20,
-        properties.get("user_id"),
-        properties.get("reply_to") == PSEUDO_QUEUE,
-        properties.get("delivery_mode") in {None, 1, 2},
-        ttl.isdigit() and len(ttl) <= MAX_TTL_DIGITS,
-        type(headers.get("CC")),
-        type(headers.get("BCC")),
-    )
