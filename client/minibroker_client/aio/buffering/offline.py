@@ -34,6 +34,9 @@ class _OfflineShell:
     def settled(self, channel: ChannelIO) -> Awaitable[None]:
         return COMPLETED
 
+    def confirms_at_once(self, channel: ChannelIO) -> bool:
+        return False
+
     def dispatch(self) -> bool:
         return False
 
