@@ -11,7 +11,7 @@ from minibroker_client import Connection
 def main(url: str = "minibroker://localhost/") -> None:
     """Publish the CPU load and wait until it is stored on disk. This also works offline."""
     load = float(Path("/proc/loadavg").read_text(encoding="ascii").split()[0])
-    with Connection(url, transport_options={"confirm_publish": True}) as connection:
+    with Connection(url) as connection:
         connection.Producer().publish({"load": load}, exchange="readings", routing_key="cpu.load")
 
 
