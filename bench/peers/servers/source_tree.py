@@ -1,4 +1,4 @@
-"""`minibroker serve --data` from a given source tree, such as that of an earlier release."""
+"""`minibroker serve` from a given source tree, such as that of an earlier release."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 class ServerOfTree(launchers.MiniBrokerServer):  # type: ignore[misc,name-defined]  # imported dynamically
     """A server with the default settings, whose data and log are stored in a new `directory`."""
 
-    def __init__(self, directory: Path, tree: Path) -> None:
+    def __init__(self, directory: Path, tree: Path, *, durable: bool = True) -> None:
         directory.mkdir()
-        data = str(directory / "data")
-        super().__init__(directory, "--log-level", "error", "--management", "0", "--data", data)
+        data = ["--data", str(directory / "data")] if durable else []
+        super().__init__(directory, "--log-level", "error", "--management", "0", *data)
         self._paths = [str(tree), str(tree / "client")]
 
     def _spawn(self) -> Any:
