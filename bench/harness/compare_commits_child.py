@@ -12,7 +12,8 @@ import asyncio
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
+from functools import partial
 from itertools import count, islice
 from math import ceil
 from typing import TYPE_CHECKING, Any
@@ -71,15 +72,17 @@ def getting(connection: Any) -> Work:
     return work
 
 
-def publishing(connection: Any) -> Work:
+def publishing(connection: Any, *, in_batch: bool = False) -> Work:
     """Return a workload that publishes messages and waits until the broker has them all."""
     queue = new_queue()(connection.channel())
     queue.declare()
-    publish = connection.Producer(routing_key=queue.name).publish
+    producer = connection.Producer(routing_key=queue.name)
+    publish = producer.publish
 
     def work(number: int) -> None:
-        for _ in range(number):
-            publish(BODY, delivery_mode=1)
+        with producer.batch() if in_batch else nullcontext():
+            for _ in range(number):
+                publish(BODY, delivery_mode=1)
         connection.wait_for_confirms()
         queue.queue_declare(passive=True)
         queue.purge()
@@ -163,6 +166,7 @@ def outbox(stack: ExitStack, url: str, directory: str | None, tasks: int) -> Wor
     return lambda number: runner.run(work(number))
 
 
+batching = partial(publishing, in_batch=True)
 SHARED = "file://?shared=true"
 CONFIRMS = {"confirm_publish": True}
 WINDOW = {**CONFIRMS, "confirm_window": 100}
@@ -177,6 +181,9 @@ CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
     "memory, get": ("memory://", {}, getting),
     "memory, json": ("memory://", {}, lambda c: one_by_one(c, TASK)),
     "memory, SimpleQueue": ("memory://", {}, simple),
+    "memory, publish in a loop": ("memory://", {}, publishing),
+    "memory, publish in a batch": ("memory://", {}, batching),
+    "memory, publish with confirm_window": ("memory://", WINDOW, publishing),
     "file, durable, fsync off": (
         "file://",
         {"fsync": "never"},
@@ -186,14 +193,16 @@ CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
     "file, each confirmed": ("file://", CONFIRMS, lambda c: simple(c, True)),
     "shared, SimpleQueue": (SHARED, {}, lambda c: simple(c, True)),
     "shared, each confirmed": (SHARED, CONFIRMS, lambda c: simple(c, True)),
-    "minibroker, publish": ("minibroker://", {}, publishing),
-    "minibroker, confirms in a window": ("minibroker://", WINDOW, publishing),
+    "minibroker, publish in a loop": ("minibroker://", {}, publishing),
+    "minibroker, publish in a batch": ("minibroker://", {}, batching),
+    "minibroker, publish with confirm_window": ("minibroker://", WINDOW, publishing),
     "minibroker, publish, consume, ack": ("minibroker://", {}, consuming),
     "minibroker, 1 MiB bodies": ("minibroker://", {}, large_bodies),
     "minibroker, SimpleQueue": ("minibroker://", {}, simple),
-    "amqp, publish": ("amqp://", {}, publishing),
+    "amqp, publish in a loop": ("amqp://", {}, publishing),
+    "amqp, publish in a batch": ("amqp://", {}, batching),
+    "amqp, publish with confirm_window": ("amqp://", WINDOW, publishing),
     "amqp, each confirmed": ("amqp://", CONFIRMS, publishing),
-    "amqp, confirms in a window": ("amqp://", WINDOW, publishing),
     "amqp, publish, consume, ack": ("amqp://", {}, consuming),
     "amqp, 1 MiB bodies": ("amqp://", {}, large_bodies),
     "amqp, SimpleQueue": ("amqp://", {}, simple),

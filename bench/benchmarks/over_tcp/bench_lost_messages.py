@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -38,15 +38,32 @@ ROUNDS = 5
 KILLS = 20
 BACKLOG = 100
 """The messages that are added before each start of a consumer, so that it is never idle."""
-PUBLISHERS: dict[str, tuple[Any, dict[str, Any], dict[str, Any]]] = {
-    "MiniBroker": (minibroker_client, {}, {}),
-    "Kombu": (kombu, {}, {}),
-    "Kombu with confirm_publish": (kombu, {"confirm_publish": True}, {}),
-    "Kombu with confirm_publish and mandatory": (
-        kombu, {"confirm_publish": True}, {"mandatory": True},
+
+
+@dataclass(slots=True)
+class Publisher:
+    """A library, and how the program publishes with it."""
+
+    library: Any
+    waits: bool
+    """Whether `publish` waits for its confirm, so that no second message is ever in flight."""
+    options: dict[str, Any] = field(default_factory=dict)
+    """The transport options."""
+    arguments: dict[str, Any] = field(default_factory=dict)
+    """The arguments of `publish`."""
+    in_batch: bool = False
+
+
+CONFIRMS = {"confirm_publish": True}
+PUBLISHERS = {
+    "MiniBroker": Publisher(minibroker_client, waits=True),
+    "MiniBroker in a batch": Publisher(minibroker_client, waits=False, in_batch=True),
+    "Kombu": Publisher(kombu, waits=False),
+    "Kombu with confirm_publish": Publisher(kombu, waits=True, options=CONFIRMS),
+    "Kombu with confirm_publish and mandatory": Publisher(
+        kombu, waits=True, options=CONFIRMS, arguments={"mandatory": True}
     ),
-}  # fmt: skip
-"""The library, its transport options, and the arguments of `publish`."""
+}
 
 
 @dataclass(slots=True)
@@ -58,7 +75,7 @@ class Fault:
     is_full: bool = False
     """Whether the queue rejects publishes once it has half of the messages."""
     drops_connection: bool = False
-    """Whether the connection is reset halfway, with a tenth of the messages in flight."""
+    """Whether the connection is reset halfway, with up to a tenth of the messages in flight."""
 
 
 FAULTS = {
@@ -71,37 +88,36 @@ FAULTS = {
 
 
 def publish(
-    publisher: str, url: str, fault: Fault, number: int, before: Callable[[int], None]
+    publisher: Publisher, url: str, fault: Fault, number: int, before: Callable[[int], None]
 ) -> tuple[set[int], bool]:
     """Publish until the first exception.
 
     Return the messages that were accepted and that no exception lists, and whether one was raised.
     """
-    library, options, arguments = PUBLISHERS[publisher]
-    arguments = {"routing_key": "orders", **arguments, **fault.arguments}
+    arguments = {"routing_key": "orders", **publisher.arguments, **fault.arguments}
     accepted = set()
     try:
-        with library.Connection(url, transport_options=options) as connection:
+        with publisher.library.Connection(url, transport_options=publisher.options) as connection:
             producer = connection.Producer()
-            for body in range(number):
-                before(body)
-                producer.publish(body, **arguments)
-                accepted.add(body)
+            with producer.batch() if publisher.in_batch else nullcontext():
+                for body in range(number):
+                    before(body)
+                    producer.publish(body, **arguments)
+                    accepted.add(body)
     except Exception as error:  # noqa: BLE001 -- any exception notifies the program
         listed = {each.message.payload for each in getattr(error, "failed_messages", ())}
         return accepted - listed, True
     return accepted, False
 
 
-def lose_publishes(publisher: str, url: str, fault: Fault, number: int) -> tuple[int, bool]:
+def lose_publishes(publisher: Publisher, url: str, fault: Fault, number: int) -> tuple[int, bool]:
     """Return the number of accepted messages that are missing, and whether the program raised."""
     limit = {"x-max-length": number // 2, "x-overflow": "reject-publish"}
     address = urlsplit(url)
     with Connection(url) as observer, launchers.Proxy(address.port) as proxy:
         queue = Queue("orders", queue_arguments=limit if fault.is_full else None)(observer)
         queue.declare()
-        # Kombu with confirms never has a second message in flight.
-        in_flight = 0 if PUBLISHERS[publisher][1] else number // 10
+        in_flight = 0 if publisher.waits else number // 10
 
         def before(body: int) -> None:
             if fault.drops_connection and body == number // 2:
@@ -128,7 +144,8 @@ def bench_failed_publishes(
     publisher: str,
 ) -> None:
     """Count the messages that a publisher on RabbitMQ loses although no exception lists them."""
-    run = partial(lose_publishes, publisher, brokers.rabbitmq_url(), FAULTS[fault], sized(MESSAGES))
+    url = brokers.rabbitmq_url()
+    run = partial(lose_publishes, PUBLISHERS[publisher], url, FAULTS[fault], sized(MESSAGES))
     rounds: list[tuple[int, bool]] = []
     repeat(benchmark, lambda: rounds.append(run()), lambda: None, ROUNDS)
     lost, raised = zip(*rounds, strict=True)

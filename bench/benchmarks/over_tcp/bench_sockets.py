@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 OURS = 10_000
 THEIRS = 5000
+CONFIRMED = 2000
+"""The messages of a publisher that waits for each confirm."""
 LARGE = 100
 MIB = 1 << 20
 TRIPS = 1000
@@ -67,23 +69,33 @@ def pipeline_contender(
 class EndToEndCase:
     """An end-to-end comparison: our client on MiniBroker, and its peer."""
 
-    case: str
     scheme: str
     ours: str
-    """The library name in `process_pair_child`."""
-    name: str
+    """A library name in `process_pair_child`, as is `theirs`."""
     theirs: str
 
 
+NAMES = {
+    "loop": "each publish confirmed",
+    "batch": "batch()",
+    "window": "confirm_window",
+    "forget": "fire and forget",
+    "pika": "pika on RabbitMQ, no confirms",
+    "pika-confirms": "pika on RabbitMQ, each publish confirmed",
+    "kombu": "Kombu on RabbitMQ, no confirms",
+    "redis": "redis-py streams, pipelines of 100",
+    "nats": "nats-py JetStream, batches of 100",
+}
 END_TO_END_CASES = [
-    EndToEndCase("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika"),
-    EndToEndCase(
-        "minibroker://, confirm window", "minibroker", "window", "pika on RabbitMQ", "pika"
-    ),
-    EndToEndCase("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika"),
-    EndToEndCase("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu"),
-    EndToEndCase("minibroker://", "minibroker", "ours", "redis-py streams", "redis"),
-    EndToEndCase("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats"),
+    EndToEndCase("minibroker", "loop", "pika-confirms"),
+    EndToEndCase("minibroker", "batch", "pika"),
+    EndToEndCase("minibroker", "window", "pika"),
+    EndToEndCase("minibroker", "forget", "pika"),
+    EndToEndCase("amqp", "loop", "pika-confirms"),
+    EndToEndCase("amqp", "batch", "pika"),
+    EndToEndCase("minibroker", "batch", "kombu"),
+    EndToEndCase("minibroker", "batch", "redis"),
+    EndToEndCase("minibroker", "batch", "nats"),
 ]
 
 
@@ -98,24 +110,25 @@ def bench_end_to_end(
     tmp_path: Path,
     way: EndToEndCase,
 ) -> None:
+    our_number, their_number = (CONFIRMED, CONFIRMED) if way.ours == "loop" else (OURS, THEIRS)
     if way.theirs in {"redis", "nats"}:
-        url = closing.enter_context(OtherServer(way.theirs, tmp_path)).url
-        number = sized(OURS)
+        url, their_number = closing.enter_context(OtherServer(way.theirs, tmp_path)).url, OURS
     else:
-        url, number = brokers.rabbitmq_url(), sized(THEIRS)
+        url = brokers.rabbitmq_url()
     own = native(brokers) if way.scheme == "minibroker" else brokers.minibroker().url
-    ours = pipeline_contender(closing, way.case, way.ours, own, sized(OURS))
-    theirs = pipeline_contender(closing, way.name, way.theirs, url, number)
-    run_race(Race(f"{way.case}, end to end, acks", ours, theirs), ROUNDS)
+    case = f"{way.scheme}://, {NAMES[way.ours]}"
+    ours = pipeline_contender(closing, case, way.ours, own, sized(our_number))
+    theirs = pipeline_contender(closing, NAMES[way.theirs], way.theirs, url, sized(their_number))
+    run_race(Race(f"{case}, end to end, acks", ours, theirs), ROUNDS)
 
 
 def bench_whose_time(
     brokers: Brokers, closing: ExitStack, report: Report, sized: Sized,
     benchmark: BenchmarkFixture,
 ) -> None:  # fmt: skip
-    """Measure each process's CPU time per message, end to end over `minibroker://`."""
+    """Measure each process's CPU time per message, end to end in a batch on `minibroker://`."""
     number = sized(10 * OURS)
-    made = ProcessPair("ours", native(brokers))
+    made = ProcessPair("batch", native(brokers))
     closing.callback(made.close)
     made.prepare(number)
     processes = {**made.processes, "broker": brokers.minibroker().pid}
@@ -143,13 +156,13 @@ def bench_large_bodies(
     brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized
 ) -> None:
     number = sized(LARGE)
-    made = ProcessPair("ours", native(brokers))
+    made = ProcessPair("batch", native(brokers))
     closing.callback(made.close)
     pump = SocketRelay()
     closing.callback(pump.close)
     ours = Contender("native", made.transfer, number, lambda: made.prepare(number, MIB))
     theirs = Contender("socket relay", lambda: pump.transfer(number, MIB), number)
-    run_race(Race("1 MiB bodies, end to end", ours, theirs), ROUNDS)
+    run_race(Race("1 MiB bodies, batch(), end to end", ours, theirs), ROUNDS)
 
 
 # -- amqp:// in one process, on RabbitMQ
@@ -157,7 +170,7 @@ def bench_large_bodies(
 
 def bench_publish(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
     number, url = sized(10_000), brokers.rabbitmq_url()
-    _race_filling(closing, run_race, number, Ours(url), Pika(url), "publish")
+    _race_filling(closing, run_race, number, Ours(url), Pika(url), "fire and forget")
 
 
 def bench_confirms(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
@@ -207,7 +220,9 @@ def bench_round_trip(
     number = sized(TRIPS)
     sides = {
         "native": RoundTrips("ours", native(brokers)),
+        "native, fire and forget": RoundTrips("forget", native(brokers)),
         "amqp:// on RabbitMQ": RoundTrips("ours", brokers.rabbitmq_url()),
+        "amqp:// on RabbitMQ, fire and forget": RoundTrips("forget", brokers.rabbitmq_url()),
         "pika": RoundTrips("pika", brokers.rabbitmq_url()),
     }
     for side in sides.values():
@@ -224,7 +239,7 @@ def bench_round_trip(
     theirs = medians.pop("pika")
     for name, ours in medians.items():
         case = f"round trip, {name}, median"
-        report([Result.of_times(case, "pika on RabbitMQ", ours, theirs, cost=True)])
+        report([Result.of_times(case, NAMES["pika"], ours, theirs, cost=True)])
 
 
 def bench_idle_connections(

@@ -34,7 +34,8 @@ ROUNDS = 3
 OTHER_CLIENT = """
 import select, sys, time
 from minibroker_client import Connection, Queue
-with Connection(sys.argv[1]) as connection:
+# Without confirms, a publish and a get make one round trip together.
+with Connection(sys.argv[1], transport_options={"confirm_publish": False}) as connection:
     queue = Queue("", exclusive=True, durable=False)(connection.default_channel)
     queue.declare()
     publish, longest = connection.Producer(routing_key=queue.name).publish, 0
@@ -64,10 +65,11 @@ def size(queue: Queue) -> int:
 
 
 def fill(queue: Queue, number: int, **properties: Any) -> None:
-    publish = Producer(queue.channel, routing_key=queue.name).publish
-    for _ in range(number):
-        publish(bytes(100), **properties)
-    size(queue)  # a round trip, so all publishes have arrived
+    producer = Producer(queue.channel, routing_key=queue.name)
+    with producer.batch():
+        for _ in range(number):
+            producer.publish(bytes(100), **properties)
+    size(queue)  # a round trip, because a transaction's publishes have no confirms
 
 
 def until_full(queue: Queue, number: int) -> None:

@@ -18,11 +18,15 @@ pika: Any = import_module("pika")  # has no type hints
 
 
 class Ours:
-    """The workload implemented with `minibroker_client` over `amqp://`."""
+    """The workload implemented with `minibroker_client` over `amqp://`.
+
+    Like `Pika`, it publishes without confirms, unless it has a `window` of them.
+    """
 
     def __init__(self, url: str, *, window: int = 0) -> None:
         self.queue = f"one-process-{next(_numbers)}"
-        options = {"confirm_window": window}
+        self._has_confirms = window > 0
+        options = {"confirm_publish": self._has_confirms, "confirm_window": window}
         self._connection = minibroker_client.Connection(url, transport_options=options)
         channel = self._connection.channel()
         self._declared = minibroker_client.Queue(self.queue, durable=False)(channel)
@@ -37,7 +41,8 @@ class Ours:
         """Publish `number` messages and wait until the broker has them."""
         for _ in range(number):
             self._publish(BODY, routing_key=self.queue, delivery_mode=1)
-        self._connection.wait_for_confirms()
+        if self._has_confirms:
+            self._connection.wait_for_confirms()
         self._declared.queue_declare(passive=True)
 
     def _take(self, _: Any, message: Any) -> None:

@@ -90,7 +90,7 @@ class OurClient(_KombuStyleClient):
     """`minibroker_client`, sending publishes and acks individually or in windows."""
 
     def __init__(self, url: str, window: int = 0) -> None:
-        windows = {"confirm_publish": True, "confirm_window": window, "ack_window": window}
+        windows = {"confirm_window": window, "ack_window": window}
         super().__init__(minibroker_client, url, windows if window else {})
 
     def publish(self, bodies: Sequence[bytes]) -> None:

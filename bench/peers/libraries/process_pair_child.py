@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from functools import partial
 from importlib import import_module
 from itertools import islice, repeat
 from typing import Any
@@ -22,44 +24,56 @@ PREFETCH = 1000
 PIPELINE = 100
 
 
-def ours(role: str, url: str, queue: str) -> Side:
-    """Set up `minibroker_client` through its Kombu-compatible API."""
+def ours(role: str, url: str, queue: str, *, in_batch: bool = False, **options: Any) -> Side:
+    """Set up `minibroker_client` through its Kombu-compatible API, with transport options."""
     import minibroker_client  # noqa: PLC0415 -- each child imports one library
 
-    return _kombu_like(minibroker_client, role, url, queue)
+    connection = minibroker_client.Connection(url, transport_options=options)
+    declared = _declare(minibroker_client, connection, queue)
+    if role == "consume":
+        return _consumer(connection, declared)
+    producer = connection.Producer(declared.channel)
 
+    def send(messages: list[Message]) -> None:
+        with producer.batch() if in_batch else nullcontext():
+            _publish(producer, queue, messages)
+        if "confirm_window" in options:
+            connection.wait_for_confirms()
+        declared.queue_declare(passive=True)  # a round trip, so all publishes have arrived
 
-def window(role: str, url: str, queue: str) -> Side:
-    """Set up `minibroker_client` with a window of 1,000 publisher confirms."""
-    import minibroker_client  # noqa: PLC0415 -- as above
-
-    options = {"confirm_publish": True, "confirm_window": 1000}
-    return _kombu_like(minibroker_client, role, url, queue, transport_options=options)
+    return send
 
 
 def kombu(role: str, url: str, queue: str) -> Side:
-    """Set up Kombu."""
+    """Set up Kombu, which does not use confirms by default."""
     import kombu as library  # noqa: PLC0415 -- as above
 
-    return _kombu_like(library, role, url, queue)
+    connection = library.Connection(url)
+    declared = _declare(library, connection, queue)
+    if role == "consume":
+        return _consumer(connection, declared)
+    producer = connection.Producer(declared.channel)
+
+    def send(messages: list[Message]) -> None:
+        _publish(producer, queue, messages)
+        declared.queue_declare(passive=True)
+
+    return send
 
 
-def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -> Side:
-    connection = library.Connection(url, **options)
-    channel = connection.channel()
-    declared = library.Queue(queue, durable=False)(channel)
+def _declare(library: Any, connection: Any, queue: str) -> Any:
+    declared = library.Queue(queue, durable=False)(connection.channel())
     declared.declare()
-    if role == "publish":
-        publish = connection.Producer(channel).publish
+    return declared
 
-        def send(messages: list[Message]) -> None:
-            for body, properties in messages:
-                publish(body, routing_key=queue, delivery_mode=1, **properties)
-            if options:
-                connection.wait_for_confirms()
-            declared.queue_declare(passive=True)  # a round trip, so all publishes have arrived
 
-        return send
+def _publish(producer: Any, queue: str, messages: list[Message]) -> None:
+    publish = producer.publish
+    for body, properties in messages:
+        publish(body, routing_key=queue, delivery_mode=1, **properties)
+
+
+def _consumer(connection: Any, declared: Any) -> Side:
     got = 0
 
     def take(_: Any, message: Any) -> None:
@@ -67,7 +81,7 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
         message.ack()
         got += 1
 
-    consumer = connection.Consumer(declared, channel=channel, callbacks=[take])
+    consumer = connection.Consumer(declared, channel=declared.channel, callbacks=[take])
     consumer.qos(prefetch_count=PREFETCH)
     consumer.consume()
     drain = connection.drain_events
@@ -82,14 +96,16 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
     return receive
 
 
-def pika(role: str, url: str, queue: str) -> Side:
-    """Set up pika's `BlockingConnection`."""
+def pika(role: str, url: str, queue: str, *, confirm: bool = False) -> Side:
+    """Set up pika's `BlockingConnection`. With `confirm`, each publish waits for its confirm."""
     library: Any = import_module("pika")  # has no type hints
 
     connection = library.BlockingConnection(library.URLParameters(url))
     channel = connection.channel()
     channel.queue_declare(queue)
     if role == "publish":
+        if confirm:
+            channel.confirm_delivery()
 
         def send(messages: list[Message]) -> None:
             for body, properties in messages:
@@ -264,9 +280,18 @@ def _with_flat_properties() -> Iterator[Message]:
 
 
 LIBRARIES = {
-    "aio": aio, "aio-pika": aio_pika, "kombu": kombu, "nats": nats, "ours": ours, "pika": pika,
-    "redis": redis, "window": window,
-}  # fmt: skip
+    "loop": ours,
+    "batch": partial(ours, in_batch=True),
+    "window": partial(ours, confirm_window=1000),
+    "forget": partial(ours, confirm_publish=False),
+    "aio": aio,
+    "aio-pika": aio_pika,
+    "kombu": kombu,
+    "nats": nats,
+    "pika": pika,
+    "pika-confirms": partial(pika, confirm=True),
+    "redis": redis,
+}
 
 
 def main() -> None:

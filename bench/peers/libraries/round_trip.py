@@ -15,14 +15,16 @@ from typing import Any
 __all__ = ["RoundTrips"]
 
 REPLY_TO = "amq.rabbitmq.reply-to"
+OUR_OPTIONS: dict[str, dict[str, Any]] = {"ours": {}, "forget": {"confirm_publish": False}}
+"""The transport options for each library name that selects `minibroker_client`."""
 _numbers = count(1)
 
 
-def ours(url: str, queue: str) -> tuple[Any, Any]:
+def ours(library: str, url: str, queue: str) -> tuple[Any, Any]:
     """Open a `minibroker_client` connection and channel, and declare the queue."""
     import minibroker_client  # noqa: PLC0415 -- each process imports one library
 
-    connection = minibroker_client.Connection(url)
+    connection = minibroker_client.Connection(url, transport_options=OUR_OPTIONS[library])
     channel = connection.channel()
     channel.declare_queue(queue)
     return connection, channel
@@ -38,9 +40,9 @@ def pika_channel(url: str, queue: str) -> tuple[Any, Any]:
     return connection, channel
 
 
-def reply_with_ours(url: str, queue: str) -> None:
+def reply_with_ours(library: str, url: str, queue: str) -> None:
     """Reply to requests with `minibroker_client` until the process is killed."""
-    connection, channel = ours(url, queue)
+    connection, channel = ours(library, url, queue)
 
     def answer(delivery: Any) -> None:
         message = delivery.message
@@ -75,8 +77,8 @@ class RoundTrips:
         assert self._replier.stdout is not None
         assert self._replier.stdout.readline() == "ready\n"
         self._got = 0
-        if library == "ours":
-            self._connection, self._channel = ours(url, queue)
+        if library in OUR_OPTIONS:
+            self._connection, self._channel = ours(library, url, queue)
             self._channel.consume(REPLY_TO, self._take, no_ack=True)
             self._ask, self._wait = self._ask_ours, self._connection.drain_events
         else:
@@ -117,4 +119,7 @@ class RoundTrips:
 
 
 if __name__ == "__main__":
-    {"ours": reply_with_ours, "pika": reply_with_pika}[sys.argv[1]](*sys.argv[2:])
+    if sys.argv[1] in OUR_OPTIONS:
+        reply_with_ours(*sys.argv[1:])
+    else:
+        reply_with_pika(*sys.argv[2:])

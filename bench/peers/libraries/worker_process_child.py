@@ -48,8 +48,9 @@ def fill_with_our_client(workload: Workload) -> None:
         channel = connection.channel()
         client.Queue(workload.queue, durable=True)(channel).declare()
         producer = connection.Producer(channel)
-        for body, properties in workload.messages:
-            producer.publish(body, routing_key=workload.queue, delivery_mode=2, **properties)
+        with producer.batch():
+            for body, properties in workload.messages:
+                producer.publish(body, routing_key=workload.queue, delivery_mode=2, **properties)
 
 
 def run_blocking(workload: Workload, idle_queues: int = 0) -> None:
