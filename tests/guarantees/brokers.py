@@ -15,14 +15,14 @@ from ..support.waiting import TIMEOUT
 DIRECTORIES = ["file", "shared"]
 OWN_SERVERS = ["minibroker", "amqp"]
 SERVERS = [*OWN_SERVERS, "rabbitmq"]
-TABLES = {
+GROUPS = {
     "In memory": ["memory"],
     "Data directory": DIRECTORIES,
     "Server": SERVERS,
     "Backend": BACKEND_URLS,
 }
-"""The kinds of URL that each table of docs/guarantees.md describes."""
-KINDS = [kind for kinds in TABLES.values() for kind in kinds]
+"""The kinds of URL for which docs/guarantees.md holds, grouped by their implementation."""
+KINDS = [kind for kinds in GROUPS.values() for kind in kinds]
 
 
 def with_options(url, **options):

@@ -43,7 +43,7 @@ def surviving(kind, bodies):
 
 
 def test_publish_is_safe_once_it_has_returned_or_is_confirmed(after, failure, kind):
-    must_wait = kind in SERVERS or (kind in DIRECTORIES and failure is power_cut)
+    must_wait = kind in DIRECTORIES and failure is power_cut
     expected = surviving(kind, BODIES)
     with after(programs.publish_and_wait if must_wait else programs.publish) as url:
         assert receive(url, expected) == expected

@@ -8,7 +8,7 @@ from minibroker_client import Connection, JobClient, Queue, Worker, aio
 from minibroker_client.exceptions import MessageReturned
 
 from ..support.waiting import TIMEOUT
-from .brokers import SERVERS, receive
+from .brokers import receive
 from .programs import BODIES, HOLDS_ONE, fill, stalled_bridge
 
 pytestmark = [pytest.mark.integration, pytest.mark.sample("memory", "file", "amqp", "redis")]
@@ -18,13 +18,11 @@ def fail(*_):
     raise RuntimeError("the bank is down")
 
 
-def test_publish_that_fails_raises(url, kind):
+def test_publish_that_fails_raises(url):
     with Connection(url) as connection:
         producer = connection.Producer(routing_key="missing")
-        if kind in SERVERS:
-            producer.publish(0)
         with pytest.raises(MessageReturned) as raised:
-            connection.close() if kind in SERVERS else producer.publish(0)
+            producer.publish(0)
     assert [each.message.payload for each in raised.value.failed_messages] == [0]
 
 
