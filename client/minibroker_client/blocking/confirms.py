@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -10,14 +11,17 @@ from typing import Any
 from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.wire.amqp import spec
+from minibroker.wire.properties import PSEUDO_QUEUE
 
 from ..exceptions import (
     AMQPError,
+    ChannelLimitExceeded,
     MessageNacked,
     OperationalError,
     PublisherBlocked,
     RecoverableConnectionError,
 )
+from ..lifecycle.message_kinds import MAX_KINDS, kind_of
 from ..message import returned_error
 from ..transport import deadlines
 from ..transport.base import ClientChannel, Listener, Returned
@@ -48,12 +52,16 @@ class Confirms:
         on_returned: Receives a returned message that no publisher is waiting for.
     """
 
-    __slots__ = ("_channel", "_on_returned", "abandoned", "selected")
+    __slots__ = ("_accepted", "_channel", "_on_returned", "_thread", "abandoned", "selected")
 
     def __init__(
         self, channel: BlockingChannelLifecycle, on_returned: Callable[[Returned], None]
     ) -> None:
         self._channel, self._on_returned = channel, on_returned
+        self._thread: int | None = None
+        """The only thread that has published so far, or 0 once there are several."""
+        self._accepted = {kind_of("", b"", lambda _: None)}
+        """The kinds of message that do not close the channel."""
         self.selected: ClientChannel | None = None
         """The latest transport channel that `select` has prepared."""
         self.abandoned: deque[tuple[ClientChannel, int]] = deque(maxlen=MAX_ABANDONED)
@@ -71,6 +79,8 @@ class Confirms:
     ) -> None:  # fmt: skip
         """Publish a message, wait for its confirm, and raise if it has failed."""
         raw, message = self._channel.transport, (exchange, routing_key, body, record, mandatory)
+        if confirm_timeout is None and self.sends_on_trial(message, timeout):
+            return
         end = None if timeout is None else monotonic() + timeout
         try:
             if raw is not self.selected:
@@ -82,6 +92,32 @@ class Confirms:
         else:
             return
         self._send_alone(message, time_until(end), confirm_timeout)
+
+    def sends_on_trial(self, message: Content, timeout: float | None) -> bool:
+        """Publish the first message of a kind on a channel of its own, if threads share this one.
+
+        Its rejection would lose the other threads' confirms, and their retries would be duplicates.
+        Returns whether the message was published.
+        """
+        thread = threading.get_ident()
+        if self._thread is None or self._thread == thread:
+            self._thread = thread
+            return False
+        self._thread = 0
+        exchange, _, body, record, _ = message
+        kind = kind_of(exchange, body, partial(getattr, record))
+        if kind in self._accepted or len(self._accepted) >= MAX_KINDS:
+            return False
+        socket = self._channel.transport.socket_channel
+        # Direct reply-to requires this channel, and a blocked broker would not open another.
+        if record.reply_to == PSEUDO_QUEUE or (socket is not None and socket.is_blocked):
+            return False
+        try:
+            self._send_alone(message, timeout, None)
+        except ChannelLimitExceeded:
+            return False
+        self._accepted.add(kind)
+        return True
 
     def _send_on(
         self, raw: ClientChannel, message: Content, timeout: float | None,

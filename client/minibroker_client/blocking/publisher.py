@@ -26,6 +26,7 @@ from ..exceptions import (
 )
 from ..lifecycle.failures import failed_message, name_messages, state_after
 from ..lifecycle.named_queues import OwnQueue, requires_queue
+from ..lifecycle.reply_texts import is_channel_closed
 from ..message import returned_error
 from ..transport.base import PublishedMessage, Returned
 from ..transport.publishes import default_mandatory, nack_error
@@ -141,6 +142,13 @@ class Publisher:
         `is_implied` is whether the application has left `mandatory` at its default.
         """
         channel = self._channel
+        if self._is_collateral(error):
+            try:
+                self._attempt(*attempt)
+            except MiniBrokerClientError as again:
+                if not self.handle_failure(again, is_implied, attempt):
+                    raise
+            return True
         if isinstance(error, MessageReturned) and not error.failed_messages:
             if channel.call_return_callbacks(error) is None:
                 return True
@@ -152,6 +160,17 @@ class Publisher:
                         raise
                 return True
         return self._describe_or_defer(error, attempt)
+
+    def _is_collateral(self, error: MiniBrokerClientError) -> bool:
+        """Return whether a single publish has failed because another call closed the channel."""
+        channel, raw = self._channel, self._channel.transport
+        if not is_channel_closed(error) or channel.closed or raw.lost:
+            return False
+        if channel.transaction.enabled or self._own_windows():
+            return False
+        if raw.closed:  # the thread that has received the cause may not have recorded it yet
+            channel.fail(raw)
+        return channel.engine.connection.buffer is None
 
     def _describe_or_defer(self, error: MiniBrokerClientError, attempt: Attempt) -> bool:
         """Add a publish's message to its error, and return whether a batch will raise it."""
@@ -205,6 +224,8 @@ class Publisher:
         timeout: float | None = None,
     ) -> None:  # fmt: skip
         """Publish to a shared directory, whose broker has answered when `publish` returns."""
+        if self.confirms.sends_on_trial((exchange, routing_key, body, record, mandatory), timeout):
+            return
         raw, publishes = self._channel.transport, self._channel.publishes
         expected, is_answered = publishes.expect_return(exchange, routing_key, body, record), False
         try:

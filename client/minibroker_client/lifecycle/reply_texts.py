@@ -1,10 +1,10 @@
-"""The conditions that RabbitMQ distinguishes only by its reply text, not by its reply code."""
+"""The conditions that are distinguished only by their reply text, not by a reply code."""
 
 from __future__ import annotations
 
 from minibroker.wire.properties import DELAYED_EXCHANGE
 
-from ..exceptions import AccessRefused, NotFound, PreconditionFailed
+from ..exceptions import AccessRefused, NotFound, PreconditionFailed, RecoverableConnectionError
 
 _MISSING_QUEUE = "NOT_FOUND - no "
 _UNAVAILABLE_QUEUE = (
@@ -24,6 +24,11 @@ def is_queue_unavailable(error: BaseException | None) -> bool:
 def names_delayed_exchange(error: PreconditionFailed) -> bool:
     """Return whether a conflicting declaration has found a delayed message exchange."""
     return DELAYED_EXCHANGE in error.reply_text.rpartition("but current is")[2]
+
+
+def is_channel_closed(error: BaseException) -> bool:
+    """Return whether a call has found its channel closed, and another call received the cause."""
+    return type(error) is RecoverableConnectionError and error.reply_text == "the channel is closed"
 
 
 def is_topic_refused(error: BaseException | None) -> bool:

@@ -1,6 +1,7 @@
 """A message that the broker cannot accept fails alone, and the others arrive once."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -79,3 +80,36 @@ def test_concurrent_publishes_keep_their_order_if_some_are_cancelled(client, cha
     client.call(publish_all)
     assert [each for each in endpoint.take_all("q") if each != b"4"] == [b"0", b"1", b"3", b"5"]
     assert not channel.real._gate.active
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+@pytest.mark.parametrize("endpoint", ["memory", "file", "shared", "amqp"], indirect=True)
+def test_a_publish_survives_another_threads_channel_error(connection, endpoint, monkeypatch):
+    channel = connection.real.channel()
+    channel.declare_queue("q", durable=True)
+    channel.publish("", "q", b"1")
+    raw = channel._transport
+    publish = raw.publish
+
+    def after_another_threads_error(*message):
+        monkeypatch.undo()
+        channel._on_state_change()
+        with ThreadPoolExecutor() as threads, pytest.raises(NotFound):
+            threads.submit(channel.declare_queue, "missing", passive=True).result()
+        return publish(*message)
+
+    monkeypatch.setattr(type(raw), "publish", staticmethod(after_another_threads_error))
+    channel._on_state_change()
+    channel.publish("", "q", b"2")
+    assert endpoint.take_all("q") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+def test_a_rejection_does_not_close_a_channel_that_threads_share(channel, endpoint):
+    channel.publish("", "q", b"1")
+    with ThreadPoolExecutor() as threads, pytest.raises(NotFound):
+        threads.submit(channel.publish, "missing", "q", b"bad").result()
+    assert not channel.real._transport.closed
+    channel.publish("amq.direct", "unbound", b"event")
+    channel.publish("", "q", b"2")
+    assert endpoint.take_all("q") == [b"1", b"2"]
