@@ -80,7 +80,7 @@ class Channel:
     If the connection uses `recover`, the channel is restored after a reconnect with its consumers,
     prefetch limit and confirm mode, and calls wait until that is done. With `recover`, the next
     call also reopens a channel that an error has closed, but without its consumers. A publish in
-    confirm mode always does.
+    confirm mode also does so without `recover`, unless the channel had consumers.
 
     Args:
         connection: The connection that owns the channel.
@@ -109,6 +109,8 @@ class Channel:
         self._changing_prefetch = asyncio.Lock()
         """Held by `qos`, and while a consumer starts with a temporary prefetch limit."""
         self._gate = PublishGate()
+        self._has_lost_consumers = False
+        """Whether an error has ended consumers, which a publish must not hide by reopening."""
         self._for_one_publish = False
         """Whether the channel was opened for one publish, so that any error belongs to it."""
         self._awaiting_queues: asyncio.Task[None] | None = None
@@ -219,6 +221,7 @@ class Channel:
     def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
         for tag, callback in callbacks.items():
             self._client._loop.call_soon(callback, tag)
+        self._has_lost_consumers |= bool(self._backlogs or self.iterators)
         self._interrupt(error)
         self._backlogs.clear()
 
@@ -579,7 +582,7 @@ class Channel:
             while True:
                 raw = self._transport
                 if raw.closed:
-                    raw = await self._ready(reopen=self._confirming)
+                    raw = await self._ready(self._confirming and not self._has_lost_consumers)
                 try:
                     return await self._publish_once(raw, message, mandatory, limit)
                 except ERRORS as error:
@@ -630,7 +633,7 @@ class Channel:
         """
         if not (self._confirming and raw.closed) or self._for_one_publish or self._lifecycle.closed:
             return False
-        if not (self._client.recovers or self._client.connected):
+        if not self._client.recovers and (self._has_lost_consumers or not self._client.connected):
             return False
         if isinstance(error, RecoverableConnectionError):  # the channel was already closed
             return True

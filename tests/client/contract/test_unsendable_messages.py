@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from minibroker_client import JobClient, aio
-from minibroker_client.exceptions import NotFound, PreconditionFailed
+from minibroker_client.exceptions import NotFound, PreconditionFailed, RecoverableConnectionError
 from minibroker_client.network.protocol import publishing
 
 TOO_MANY_VALUES = {"ids": [None] * 70_000}
@@ -113,3 +113,12 @@ def test_a_rejection_does_not_close_a_channel_that_threads_share(channel, endpoi
     channel.publish("amq.direct", "unbound", b"event")
     channel.publish("", "q", b"2")
     assert endpoint.take_all("q") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+def test_a_publish_does_not_hide_that_an_error_has_ended_the_consumers(channel):
+    channel.consume("q", lambda _: None)
+    with pytest.raises(NotFound):
+        channel.publish("missing", "q", b"bad")
+    with pytest.raises(RecoverableConnectionError, match="the channel is closed"):
+        channel.publish("", "q", b"1")
