@@ -37,14 +37,13 @@ def declared_destination(
 ) -> OwnQueue | None:
     """Return one of `queues` that this connection has declared and bound to receive a message.
 
-    A queue that is meant to end, with its consumers or by expiring, does not count.
+    A queue that is meant to end, with its consumers or its connection, does not count.
     """
     if not (exchange and isinstance(routing_key, str)):
         return None
     kind = _type_of(topology, exchange)
     for each in _bindings_for(topology, exchange, routing_key):
-        queue = topology.queues.get(each.queue) if each.queue in queues else None
-        if queue is None or "x-expires" in queue.arguments:
+        if each.queue not in queues:
             continue
         if kind == "headers":
             is_match = _headers_match(each.arguments, properties.headers or {})

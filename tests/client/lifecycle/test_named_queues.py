@@ -55,7 +55,6 @@ def test_headers_are_matched_against_the_binding(arguments, headers, expected):
         {"auto_delete": True},
         {"exclusive": True},
         {"queue": ""},
-        {"arguments": {"x-expires": 1000}},
         {"kind": "x-delayed-message"},
         {"kind": "direct", "key": "#"},
         {"kind": None, "key": "#"},
@@ -65,6 +64,10 @@ def test_headers_are_matched_against_the_binding(arguments, headers, expected):
 )
 def test_temporary_queues_and_unknown_routes_require_no_queue(options):
     assert not leads_to_queue(bound(**options))
+
+
+def test_an_expiring_queue_is_required():
+    assert leads_to_queue(bound(arguments={"x-expires": 1000}))
 
 
 def test_an_exchange_that_was_declared_elsewhere_leads_to_the_queue():
