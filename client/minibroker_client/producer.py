@@ -306,7 +306,7 @@ class Producer:
                 and publisher.default_mandatory
             )
         elif mandatory:
-            channel._lifecycle.expects_returns = True
+            publisher.confirms.expects_returns = True
         try:
             channel._send(name, key, body, record, mandatory, timeout)
         except MiniBrokerClientError as error:
@@ -715,6 +715,7 @@ class Batch:
         has_outbox = channel._client.buffer is not None
         if window is not None and not has_outbox:
             window.flush()
-            channel._publisher.wait_for_disk(window.timeout)
+            if not channel._lifecycle.closed:
+                channel._publisher.wait_for_disk(window.timeout)
         elif has_outbox or channel._publisher.reports_failures:
             channel.wait_for_confirms()

@@ -32,8 +32,6 @@ class BlockingChannelLifecycle(ChannelLifecycle):
         self.engine = engine
         self.session: Lifecycle = engine.lifecycle
         """The lifecycle of the connection. The engine has another one after `Connection.close`."""
-        self.expects_returns = False
-        """Whether the application may have asked for a return, which then recreates no queue."""
         super().__init__(facade, self.session, confirming=False)
 
     @property

@@ -52,7 +52,10 @@ class Confirms:
         on_returned: Receives a returned message that no publisher is waiting for.
     """
 
-    __slots__ = ("_accepted", "_channel", "_on_returned", "_thread", "abandoned", "selected")
+    __slots__ = (
+        "_accepted", "_channel", "_on_returned", "_thread", "abandoned", "expects_returns",
+        "selected",
+    )  # fmt: skip
 
     def __init__(
         self, channel: BlockingChannelLifecycle, on_returned: Callable[[Returned], None]
@@ -64,6 +67,8 @@ class Confirms:
         """The kinds of message that do not close the channel."""
         self.selected: ClientChannel | None = None
         """The latest transport channel that `select` has prepared."""
+        self.expects_returns = False
+        """Whether the application may have asked for a return, so a window recreates no queue."""
         self.abandoned: deque[tuple[ClientChannel, int]] = deque(maxlen=MAX_ABANDONED)
         """The publishes that have stopped waiting for their confirms, with their numbers."""
 

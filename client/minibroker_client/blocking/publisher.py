@@ -126,7 +126,7 @@ class Publisher:
                 and self.default_mandatory
             )
         elif mandatory:
-            self._channel.expects_returns = True
+            self.confirms.expects_returns = True
         attempt = exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         try:
             self._attempt(*attempt)

@@ -33,7 +33,7 @@ class Transactions:
     def select(self, call: Callable[[spec.MethodRecord], object]) -> None:
         """Put the channel in transaction mode. `call` executes a method and records its effect."""
         channel, publisher = self._channel, self._publisher
-        channel.expects_returns = True
+        publisher.confirms.expects_returns = True
         selected = publisher.confirms.selected
         if not (channel.transaction.enabled or channel.confirming or selected is None):
             publisher.wait_for_confirms()

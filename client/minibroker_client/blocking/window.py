@@ -228,7 +228,7 @@ class Window:
         channel = self._channel
         # Returns are matched by content, which does not include most properties.
         message.properties = returned.message.properties
-        is_final = message.was_returned or channel.expects_returns
+        is_final = message.was_returned or self._confirms.expects_returns
         if is_final or not channel.can_declare_again(message.exchange, message.routing_key):
             self._fail(returned_error(returned), message.failed("rejected"))
         else:

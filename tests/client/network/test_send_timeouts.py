@@ -31,6 +31,7 @@ SHORT, LONG = 0.05, 20
 LARGE = bytes(range(256)) * (48 << 10)
 """12 MiB, which is more than the kernel buffers on loopback."""
 CONFIRM = {"confirm_publish": True}
+NO_CONFIRMS = {"confirm_publish": False}
 WINDOW = {**CONFIRM, "confirm_window": 10_000}
 SCHEMES = ["amqp", "minibroker", "amqps", "minibrokers"]
 plain = pytest.mark.parametrize("link", SCHEMES[:2], indirect=True)
@@ -123,7 +124,7 @@ def test_a_publish_that_times_out_is_finished_later_and_the_next_is_not_queued(
 @pytest.mark.sample(2)
 @pytest.mark.integration
 @plain
-@pytest.mark.parametrize("options", [{}, WINDOW], ids=["no confirms", "confirm_window"])
+@pytest.mark.parametrize("options", [NO_CONFIRMS, WINDOW], ids=["no confirms", "confirm_window"])
 @pytest.mark.parametrize("size", [10_000, 100_000])
 def test_exactly_the_publishes_that_were_not_blocked_arrive(link, options, size):
     accepted, blocked = [], 0
@@ -140,7 +141,7 @@ def test_exactly_the_publishes_that_were_not_blocked_arrive(link, options, size)
                 blocked += 1
             except TimeoutError:
                 pass
-        if options:
+        if options is WINDOW:
             with pytest.raises(TimeoutError):
                 connection.wait_for_confirms(timeout=SHORT)
         link.flowing.set()

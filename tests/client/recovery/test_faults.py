@@ -205,9 +205,8 @@ def test_a_blocked_publisher_waits_or_times_out(
         gate, guard = real_broker._model.flow_control, real_broker._model.lock
         with guard:
             gate.block(MEMORY, lambda: "")
-        producer.publish("goes into the socket", routing_key="q")
-        with pytest.raises(TimeoutError):
-            connection.drain_events(timeout=0.3)
+        with pytest.raises(PublisherBlocked, match="low on memory.*may still take effect"):
+            producer.publish("goes into the socket", routing_key="q", timeout=0.05)
         with pytest.raises(PublisherBlocked, match="low on memory"):
             producer.publish("x", routing_key="q", timeout=0.05)
         threading.Timer(0.05, lambda: _unblock(gate, guard)).start()
