@@ -715,7 +715,7 @@ class Batch:
         has_outbox = channel._client.buffer is not None
         if window is not None and not has_outbox:
             window.flush()
-            if not channel._lifecycle.closed:
+            if not (channel._lifecycle.closed or channel._lifecycle.session.closed):
                 channel._publisher.wait_for_disk(window.timeout)
         elif has_outbox or channel._publisher.reports_failures:
             channel.wait_for_confirms()
