@@ -29,6 +29,7 @@ from ..lifecycle.named_queues import OwnQueue, requires_queue
 from ..lifecycle.reply_texts import is_channel_closed
 from ..message import returned_error
 from ..transport.base import PublishedMessage, Returned
+from ..transport.deadlines import ReplyDeadline
 from ..transport.publishes import default_mandatory, nack_error
 from ..transport.steps import run
 from .channel_lifecycle import BlockingChannelLifecycle
@@ -55,8 +56,8 @@ class Publisher:
     """
 
     __slots__ = (
-        "_attempt", "_channel", "_committed_returns", "_open_batches", "_rebind", "_shared",
-        "confirms", "default_mandatory", "topology",
+        "_attempt", "_channel", "_committed_returns", "_has_had_batch", "_open_batches", "_rebind",
+        "_shared", "confirms", "default_mandatory", "topology",
     )  # fmt: skip
 
     def __init__(
@@ -72,6 +73,8 @@ class Publisher:
         """The default of `mandatory` for a message that is addressed to a named queue."""
         self._open_batches: set[Window] = set()
         """The batches of all threads."""
+        self._has_had_batch = False
+        """Never reset, because threads that begin and end batches would race to rebind."""
         self._shared: SharedWindow | None = None
         self._committed_returns: list[Returned] = []
 
@@ -108,7 +111,7 @@ class Publisher:
             from .shared_window import SharedWindow  # noqa: PLC0415 -- often not needed
 
             self._shared = SharedWindow(channel, self.confirms, size)
-        if self._open_batches:
+        if self._has_had_batch:
             return self._send_in_any_batch
         return self.confirms.send if self._shared is None else self._shared.send
 
@@ -152,7 +155,9 @@ class Publisher:
         if isinstance(error, MessageReturned) and not error.failed_messages:
             if channel.call_return_callbacks(error) is None:
                 return True
-            if is_implied and run(channel.declare_again(*attempt[:2])):
+            with ReplyDeadline(attempt[5]):
+                has_queue = is_implied and run(channel.declare_again(*attempt[:2]))
+            if has_queue:
                 try:
                     self._attempt(*attempt)
                 except MiniBrokerClientError as again:
@@ -248,7 +253,9 @@ class Publisher:
         _batches.set((window, *_batches.get()))
         self._open_batches.add(window)
         self._channel.session.windows[window] = None
-        self._rebind()
+        if not self._has_had_batch:
+            self._has_had_batch = True
+            self._rebind()
         return window
 
     def end_batch(self, window: Window) -> None:
@@ -256,7 +263,6 @@ class Publisher:
         self._channel.session.windows.pop(window, None)
         self._open_batches.discard(window)
         _batches.set(tuple(each for each in _batches.get() if each is not window))
-        self._rebind()
 
     def current_batch(self) -> Window | None:
         """Return this thread's innermost batch on the channel, if it has one."""
@@ -266,7 +272,7 @@ class Publisher:
         return None
 
     def _send_in_any_batch(self, *message: Any) -> None:
-        """Publish a message while this or another thread has a batch."""
+        """Publish a message in this thread's batch, or as usual if it has none."""
         if (batch := self.current_batch()) is not None:
             batch.send(*message)
         else:
