@@ -138,7 +138,6 @@ class LoopChannel(SendingChannel):
             try:
                 return await resolve(send())
             except PublisherRefused:
-                self._on_blocked()
                 raise
             except PublisherBlocked:
                 await self._shell.wait_for_disk(inf)
@@ -162,14 +161,15 @@ class LoopChannel(SendingChannel):
 
     def _record(self, number: int, answer: bool | Exception) -> None:
         del self._in_flight[number]
-        if isinstance(answer, Exception) and (
-            self._raw.closed or self._shell.closed or isinstance(answer, FATAL_ERRORS)
-        ):
+        is_fatal = isinstance(answer, FATAL_ERRORS) and not isinstance(answer, PublisherRefused)
+        if isinstance(answer, Exception) and (self._raw.closed or self._shell.closed or is_fatal):
             self._on_closed(answer)
         else:
             self._answers[number] = answer
         self._answered.set()
         self._on_answer()
+        if isinstance(answer, PublisherRefused):
+            self._on_blocked()
 
     def _on_closed(self, error: Exception) -> bool:
         self._error = self._error or error

@@ -143,6 +143,22 @@ def test_a_bridge_forwards_its_messages_once_the_policy_is_corrected(server, adm
             assert queue.get(timeout=TIMEOUT).payload == "kept"
 
 
+def test_an_asyncio_outbox_keeps_its_messages_in_order(server, admin, tmp_path):
+    async def publish():
+        options = {"buffer": {"directory": str(tmp_path)}}
+        async with aio.connect(server.url, transport_options=options) as connection:
+            channel = await connection.channel()
+            for number in range(2):
+                await channel.default_exchange.publish(number, routing_key="q", timeout=0.05)
+            configure(admin, "noeviction")
+            return [(await asyncio.to_thread(queue.get, timeout=TIMEOUT)).payload for _ in range(2)]
+
+    configure(admin)
+    with Connection(server.url) as reader:
+        queue = reader.SimpleQueue("q")
+        assert asyncio.run(publish()) == [0, 1]
+
+
 def test_an_outbox_sends_its_messages_once_the_policy_is_corrected(server, admin, tmp_path):
     options = {"buffer": {"directory": str(tmp_path)}}
     configure(admin)
