@@ -485,11 +485,26 @@ class Connection:
         channel = self._default_channel
         if channel is not None and channel.is_open and self.connected:
             return channel
+        if self.buffer is not None:
+            return self._default_channel_for(self.buffer)
         if not self.connected:
-            if self.buffer is not None and not self.buffer.try_to_send(opportunistic=True):
-                with self._engine.lock:
-                    return self._offline_channel()
             self._engine.connect_on_first_use()
+        return self._online_channel()
+
+    def _default_channel_for(self, buffer: Buffer) -> Channel:
+        """Return the default channel of a connection whose publishes do not require the broker."""
+        lifecycle = self._engine.call_lifecycle()
+        with self._engine.lock:  # so that the buffer's thread cannot reconnect in between
+            try:
+                if buffer._try_to_connect():
+                    return self._online_channel()
+            except self.recoverable_connection_errors:
+                reraise_interrupt()
+                if lifecycle.connected or lifecycle.closed:
+                    raise
+            return self._offline_channel()
+
+    def _online_channel(self) -> Channel:
         with self._engine.lock:
             channel = self._default_channel
             if channel is None or not channel.is_open:

@@ -316,16 +316,21 @@ class Engine:
         """Open a transport connection to the current URL. Changes no state, so it needs no lock."""
         return cast("ClientConnection", self.transport.connect(self._address(timeout)))
 
-    def adopt(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
-        """Restore all state on a transport from `dial`, unless another call has reconnected."""
+    def adopt(self, lifecycle: Lifecycle, transport: ClientConnection, report: bool = True) -> None:
+        """Restore all state on a transport from `dial`, unless another call has reconnected.
+
+        Without `report`, a later call reports the declarations and consumers that were rejected.
+        """
         with self.lock:
             if lifecycle.connected or lifecycle.closed:
                 self.close_transport(transport)
             else:
                 self.drop()
-                self._establish(lifecycle, transport)
+                self._establish(lifecycle, transport, report)
 
-    def _establish(self, lifecycle: Lifecycle, transport: ClientConnection) -> None:
+    def _establish(
+        self, lifecycle: Lifecycle, transport: ClientConnection, report: bool = True
+    ) -> None:
         self.channel_hooks.before_restoring()
         resume = (
             None
@@ -333,12 +338,13 @@ class Engine:
             else partial(self.connection.buffer.on_connected, lifecycle)
         )
         with ReplyDeadline(None):  # an interrupted recovery would have to start again
-            run(lifecycle.establish(transport, self.connection.monotonic(), resume))
+            run(lifecycle.establish(transport, self.connection.monotonic(), resume, report))
         self._outage = None
         lifecycle.wake_watcher()
         for each in list(lifecycle.windows):
             each.resume()
-        lifecycle.report_rejections()
+        if report:
+            lifecycle.report_rejections()
 
     def _address(self, timeout: float | None) -> Address:
         """Build the address of the current URL, with a connect timeout of at most `timeout`."""

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import cast
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
 
+from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.wire.amqp.spec import ConfirmSelect
 
-from ..lifecycle.reconnect import Outage
+from ..lifecycle.connection import ConnectionState
+from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Outage
 from ..outbox.host import ConnectingHost, Publisher, SendingChannel, Session
 from ..settings.records import RetrySettings, Settings
 from ..transport.base import Capabilities, Listener
 from ..transport.steps import ChannelSource
 from .channel_lifecycle import BlockingChannelLifecycle
 from .engine import Engine, Lifecycle
+
+if TYPE_CHECKING:
+    from ..network.socket_connection import SocketConnection
 
 
 class EngineHost(ConnectingHost):
@@ -46,7 +52,7 @@ class EngineHost(ConnectingHost):
 
     @property
     def temporary_errors(self) -> tuple[type[Exception], ...]:
-        """The errors of `reconnect_once` that are retried."""
+        """The errors of `reconnect_once` that a later attempt may resolve."""
         return self._engine.temporary_errors
 
     def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
@@ -83,9 +89,41 @@ class EngineHost(ConnectingHost):
         """Begin a series of attempts on the connection's URLs."""
         return self._engine.outage(retry, now)
 
-    def reconnect_once(self) -> None:
+    def notice_loss(self) -> None:
+        """Check whether an idle connection was lost."""
+        self._engine.notice_loss()
+
+    @property
+    def _is_embedded(self) -> bool:
+        return self._connection.parameters.is_embedded
+
+    @uninterruptible_if_embedded
+    def reconnect_once(self, session: Session, timeout: float | None) -> None:
         """Make one attempt with a new transport connection."""
-        self._engine.reconnect_once()
+        engine = self._engine
+        with engine.lock:
+            session.raise_if_closed()
+            if session.connected:
+                return
+            engine.drop()
+        transport = engine.dial(None if timeout is None else max(timeout, MIN_ATTEMPT_TIMEOUT))
+        engine.adopt(cast("Lifecycle", session), transport, report=False)
+        session.raise_if_closed()
+
+    def report_rejections(self) -> None:
+        """Raise `RecoveryIncomplete` once, if the broker has rejected restored declarations."""
+        lifecycle = self._engine.lifecycle
+        if lifecycle.rejections.errors and lifecycle.state is ConnectionState.OPEN:
+            lifecycle.report_rejections()
+
+    def release_leaked_locks(self) -> None:
+        """Release the locks that an interrupt has left to this thread. They would stall others."""
+        with suppress(RuntimeError):  # this thread no longer holds it
+            while True:
+                self.lock.release()
+        transport = self._engine.lifecycle.transport
+        if transport is not None and transport.has_socket_reader:
+            cast("SocketConnection", transport).release_leaked_locks()
 
     def forked(self) -> None:
         """Use the lock that the engine has created for a forked child."""

@@ -126,7 +126,11 @@ class ConnectionLifecycle[T: ConnectionIO]:
     # -- Events
 
     async def establish(
-        self, transport: T, now: float, resume: Callable[[], object] | None = None
+        self,
+        transport: T,
+        now: float,
+        resume: Callable[[], object] | None = None,
+        notify: bool = True,
     ) -> None:
         """Adopt a new transport connection, and restore declarations, channels and consumers.
 
@@ -136,6 +140,8 @@ class ConnectionLifecycle[T: ConnectionIO]:
             transport: The newly opened transport connection.
             now: The monotonic time, in seconds.
             resume: Called as the last step of restoring.
+            notify: Whether this thread may call `on_cancel` for the consumers that were dropped.
+                Otherwise `restart_interrupted_consumers` does.
 
         Raises:
             ExclusiveQueueLocked: The lost connection still owns an exclusive queue.
@@ -160,7 +166,10 @@ class ConnectionLifecycle[T: ConnectionIO]:
         if self.transport is None:  # `disconnect` may have run while the state was being written
             self._handle(ConnectionEvent.LOST)
         for channel in channels:
-            channel.consumers.notify_dropped()
+            if notify:
+                channel.consumers.notify_dropped()
+            elif channel.consumers.cancel_callbacks:
+                self.on_consumers_interrupted()
 
     async def _restore(self, transport: T, channels: list[ChannelLifecycle], now: float) -> None:
         if self._recovery_started_at is None:

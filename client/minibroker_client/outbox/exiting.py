@@ -1,4 +1,4 @@
-"""The in-memory buffers that still hold messages or unreported failures when the process exits."""
+"""The buffers that still hold messages or unreported failures when the process exits."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from minibroker.common.real_time import monotonic
 
 
 class UnfinishedBuffer(Protocol):
-    """A buffer whose messages end with the process."""
+    """A buffer with work to do before the process ends."""
 
     def _release_if_finished(self) -> None:
         """Leave `unfinished` if all messages are confirmed, without waiting."""

@@ -117,7 +117,7 @@ class Host(Protocol):
     connection_errors: tuple[type[Exception], ...]
     """The errors that mean that the connection was lost."""
     needs_polling: bool = True
-    """Whether confirms would stay unprocessed between the application's calls."""
+    """Whether confirms are processed periodically, instead of as soon as they arrive."""
 
     @property
     def settings(self) -> Settings:
@@ -158,7 +158,7 @@ class Host(Protocol):
 
 
 class ConnectingHost(Host, Protocol):
-    """A connection that reconnects only within calls, so that a `Buffer` makes the attempts."""
+    """A connection that does not reconnect by itself, so that a `Buffer` makes the attempts."""
 
     @property
     def is_closed(self) -> bool:
@@ -172,7 +172,7 @@ class ConnectingHost(Host, Protocol):
 
     @property
     def temporary_errors(self) -> tuple[type[Exception], ...]:
-        """The errors of `reconnect_once` that are retried."""
+        """The errors of `reconnect_once` that a later attempt may resolve."""
         ...
 
     def session(self) -> Session:
@@ -186,8 +186,20 @@ class ConnectingHost(Host, Protocol):
         """Begin a series of attempts on the connection's URLs."""
         ...
 
-    def reconnect_once(self) -> None:
-        """Make one attempt, which calls `Buffer.on_connected` if it succeeds."""
+    def notice_loss(self) -> None:
+        """Check whether an idle connection was lost."""
+
+    def reconnect_once(self, session: Session, timeout: float | None) -> None:
+        """Make one attempt, which calls `Buffer.on_connected` if it succeeds.
+
+        It does not acquire `lock` while it dials, and runs no callback of a consumer.
+        """
+
+    def report_rejections(self) -> None:
+        """Raise `RecoveryIncomplete` once, if the broker has rejected restored declarations."""
+
+    def release_leaked_locks(self) -> None:
+        """Release the locks that an interrupt has left to this thread. They would stall others."""
 
     def forked(self) -> None:
         """Replace `lock` in a forked child."""

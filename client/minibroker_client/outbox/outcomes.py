@@ -81,6 +81,8 @@ class Outcomes:
         self._expired: list[StoredMessage] = []
         self._expired_count = 0
         """The number of expired messages since the last `MessageExpired`."""
+        self._has_logged_expiry = False
+        """Whether an expiry was logged since the last reconnect."""
         self._waited_up_to = 0
         """The highest key of a message that has waited through an outage."""
         self._returns: deque[tuple[int, Publisher, Returned, StoredMessage]] = deque()
@@ -94,6 +96,7 @@ class Outcomes:
         running = {key for key, each in self._waiters.items() if each.is_waiting}
         waited = [key for key, _ in self._store.pending() if key not in running]
         self._waited_up_to = max([self._waited_up_to, *waited])
+        self._has_logged_expiry = False
 
     def has_waited(self, key: int) -> bool:
         """Return whether a message has waited through an outage, or for a restart."""
@@ -191,7 +194,8 @@ class Outcomes:
         if key in self._waiters and self._pass_to_waiter(key, _expiry_error([message], 1)):
             return
         if not self.refusals.is_optional(key):  # the broker would have dropped that one anyway
-            if not self._expired:
+            if not (self._expired and self._has_logged_expiry):
+                self._has_logged_expiry = True
                 logger.warning("%s", _expiry_error([message], 1))
             if len(self._expired) < MAX_EXPIRED:
                 self._expired.append(message)

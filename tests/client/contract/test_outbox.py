@@ -22,6 +22,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.outbox.exiting import unfinished
 
 from ...support.platforms import LOG_FILE
+from ...support.waiting import wait_until
 from .clients import CLIENTS, TIMEOUT, acking
 from .outboxes import BOUNDED, IN_MEMORY_TOO, ONE_TRANSPORT, Program, numbered
 
@@ -78,6 +79,30 @@ def test_either_client_sends_the_messages_and_declarations_in_a_directory(
     assert not endpoint.has_queue("own")
 
 
+@pytest.mark.core
+@pytest.mark.parametrize("recover", [False, True])
+@IN_MEMORY_TOO
+def test_stored_messages_are_sent_without_a_further_call(start, client, endpoint, store, recover):
+    program = start(store, recover=recover, confirm_window=2)
+    endpoint.go_down()
+    program.publish(*numbered(5))
+    endpoint.come_up()
+    client.run_until(lambda: not len(program.buffer))
+    assert endpoint.take_all("q") == numbered(5)
+
+
+@ONE_TRANSPORT
+def test_an_earlier_runs_messages_are_sent_without_a_publish(start, client, endpoint):
+    endpoint.go_down()
+    earlier = start()
+    earlier.publish(b"x")
+    earlier.close()
+    program = start()
+    endpoint.come_up()
+    client.run_until(lambda: endpoint.message_count("q"))
+    assert program.flush() == 0
+
+
 @pytest.mark.needs("returns")
 @IN_MEMORY_TOO
 def test_only_an_event_that_has_waited_reaches_a_later_subscriber(start, endpoint, store):
@@ -95,6 +120,15 @@ def test_only_an_event_that_has_waited_reaches_a_later_subscriber(start, endpoin
     assert program.flush() == 1
     channel.bind_queue("q", "events")
     assert (program.flush(), endpoint.take_all("q")) == (0, [b"during"])
+
+
+@pytest.mark.parametrize("endpoint", ["memory", "amqp"], indirect=True)
+def test_an_outage_that_ended_before_a_publish_does_not_count(start, endpoint):
+    program = start()
+    endpoint.cut()
+    program.connection.wait_for_loss()
+    program.channel.publish("amq.fanout", "", b"event")
+    assert program.flush() == 0
 
 
 @ONE_TRANSPORT
@@ -117,15 +151,17 @@ DELAYING = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q", "x-m
 
 @ONE_TRANSPORT
 @IN_MEMORY_TOO
-def test_time_in_the_buffer_counts_toward_expiration(start, endpoint, store):
+@pytest.mark.parametrize("call", ["flush", "close"])
+def test_time_in_the_buffer_counts_toward_expiration(start, endpoint, store, call):
     endpoint.go_down()
     program = start(store)
     for ttl in ("0", "60000", "600000"):
         program.channel.publish("", "q", ttl.encode(), {"expiration": ttl})
     let_time_pass(program, 100)
     endpoint.come_up()
+    program.client.run_until(lambda: not len(program.buffer))
     with pytest.raises(MessageExpired) as raised:
-        program.flush()
+        getattr(program, call)()
     assert [each.message.body for each in raised.value.failed_messages] == [b"0", b"60000"]
     assert 400_000 < int(endpoint.observer.get("q").properties["expiration"]) <= 500_000
     assert endpoint.take_all("q") == []
@@ -133,6 +169,7 @@ def test_time_in_the_buffer_counts_toward_expiration(start, endpoint, store):
 
 @pytest.mark.needs("dead_letter")
 @pytest.mark.also_on("redis", "postgresql")
+@pytest.mark.sample("memory", "amqp", "rabbitmq", "redis")
 @IN_MEMORY_TOO
 def test_the_broker_dead_letters_a_message_that_expired_in_the_buffer(start, endpoint, store):
     program, received = start(store, recover=True), []
@@ -569,8 +606,9 @@ def test_an_exit_without_closing_waits_for_memory_and_logs_a_loss(
 def test_an_unclosed_connection_is_freed_once_its_messages_are_confirmed(endpoint):
     endpoint.observer.declare_queue("q", durable=True)
     with Connection(endpoint.url, transport_options={"buffer": True}) as first:
-        first.default_channel.publish("", "q", b"x")
-        assert first.buffer in unfinished
+        with first._engine.lock:  # its thread would find the confirm
+            first.default_channel.publish("", "q", b"x")
+            assert first.buffer in unfinished
         with first.clone() as second:
             second.connect()
-        assert first.buffer not in unfinished
+        wait_until(lambda: first.buffer not in unfinished)

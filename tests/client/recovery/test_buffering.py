@@ -147,9 +147,9 @@ def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) 
         with durable._lock:
             gate.block(DISK, lambda: "for the test", permanent=True)
         connection.Producer().publish(b"1", routing_key="q")
-        assert slept == [0]
+        assert slept == []
         connection.wait_for_confirms(timeout=TIMEOUT)
-    assert slept == [0, BLOCKED_TIMEOUT, BLOCKED_TIMEOUT]
+    assert slept == [BLOCKED_TIMEOUT] * 3
     assert [body for _, body in take_messages(durable)] == [b"1"]
 
 

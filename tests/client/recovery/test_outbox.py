@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import weakref
 from contextlib import closing, nullcontext
 from copy import copy
 from functools import partial, partialmethod
@@ -616,7 +617,7 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
         else:
             assert output == "published"
         connection.wait_for_confirms(timeout=TIMEOUT)
-    found = bodies(real_broker)
+    found = sorted(bodies(real_broker))
     assert found == ([b"parent's"] if spooled else [b"child's", b"parent's"])
 
 
@@ -666,22 +667,21 @@ def test_an_unusable_directory_is_an_error_that_names_the_fix(proxy: Proxy, tmp_
 
 
 @pytest.mark.integration
-def test_the_next_connection_adopts_an_unclosed_connections_messages(
+def test_the_messages_of_a_closed_and_a_forgotten_connection_are_sent(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker)
     device.proxy.refusing = True
-    with device.start() as other:
-        assert other.buffer is not None
-        assert len(other.buffer) == 0
-        with device.start().Pool().acquire() as pooled:  # closed when it is released
-            pooled.Producer().publish(b"pooled", routing_key="q")
-        device.start().Producer().publish(b"forgotten", routing_key="q")
-        gc.collect()
-        device.proxy.refusing = False
-        assert flush_and_count(other) == 0
-        other.connect()
-        assert flush_and_count(other) == 0
+    with device.start().Pool().acquire() as pooled:  # closed when it is released
+        pooled.Producer().publish(b"pooled", routing_key="q")
+    forgotten = device.start()
+    forgotten.Producer().publish(b"forgotten", routing_key="q")
+    reference = weakref.ref(forgotten)
+    del forgotten
+    gc.collect()
+    device.proxy.refusing = False
+    with reference() as connection:
+        wait_until(lambda: not len(connection.buffer))
     assert bodies(real_broker) == [b"pooled", b"forgotten"]
 
 
