@@ -90,3 +90,11 @@ def test_an_alternate_exchange_receives_the_message_only_once(connection, endpoi
     endpoint.observer.delete_queue("video")
     program.publish(b"1")
     assert endpoint.take_all("rest") == [b"1"]
+
+
+@pytest.mark.parametrize("client", ["asyncio"], indirect=True)
+def test_a_vanished_queue_is_declared_again_with_an_outbox(client, endpoint):
+    program = Program(client.connect(endpoint, buffer=True))
+    endpoint.observer.delete_queue("video")
+    program.publish(b"1")
+    assert endpoint.take_all("video") == [b"1"]
