@@ -278,13 +278,14 @@ class Channel:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
         if isinstance(method, spec.QueueDeclare | spec.ExchangeDeclare) and method.passive:
             self._publisher.wait_before_probe()
-        raw = self._usable_transport
-        try:
-            reply = raw.call(method)
-        except TRANSPORT_ERRORS:
-            self._transactions.on_error()
-            raise
-        self._lifecycle.record(method, reply)
+        with self._lifecycle.excluding_recovery():
+            raw = self._usable_transport
+            try:
+                reply = raw.call(method)
+            except TRANSPORT_ERRORS:
+                self._transactions.on_error()
+                raise
+            self._lifecycle.record(method, reply)
         if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
             self._client.declared_entities.clear()
         return reply
@@ -627,8 +628,9 @@ class Channel:
         if self._directory_id and not no_ack:
             callback = partial(self._run_as_job, callback)
         consumer = self._lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
-        tag = cast("str", consumer.start(self._usable_transport, tag))
-        self._lifecycle.consumers.add(tag, consumer, on_cancel)
+        with self._lifecycle.excluding_recovery():
+            tag = cast("str", consumer.start(self._usable_transport, tag))
+            self._lifecycle.consumers.add(tag, consumer, on_cancel)
         return tag
 
     def _run_as_job(self, callback: Callable[[Delivery], None], delivery: Delivery) -> None:

@@ -531,7 +531,6 @@ class Producer:
                 reraise_interrupt()
                 if (
                     connection.buffer is None
-                    or connection.connected
                     or connection.is_closed
                     or losses >= MAX_DECLARE_RECONNECTS
                 ):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
 from minibroker.common.interrupts import interruptible
 
 from ..exceptions import MessageReturned
 from ..lifecycle.channel import ChannelFacade, ChannelLifecycle, ChannelState
+from ..lifecycle.connection import ConnectionState
 from ..message import returned_error
 from ..transport.base import ClientChannel, Returned
 from .engine import Engine, Lifecycle
@@ -45,6 +47,15 @@ class BlockingChannelLifecycle(ChannelLifecycle):
         if self.state is FAILED:
             self.engine.reopen(self.session, self)
         return self.transport
+
+    def excluding_recovery(self) -> AbstractContextManager[object]:
+        """Return a context for a call whose effect is recorded, to be restored after a reconnect.
+
+        An outbox's thread may be reconnecting. It would miss a call that it is about to replay.
+        """
+        is_down = self.transport.lost or self.session.state is not ConnectionState.OPEN
+        has_outbox = self.engine.connection.buffer is not None
+        return self.engine.lock if is_down and has_outbox else nullcontext()
 
     @property
     def has_return_callbacks(self) -> bool:

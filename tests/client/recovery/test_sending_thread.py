@@ -12,6 +12,7 @@ from minibroker.model.flow_control import MEMORY
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import AccessRefused, RecoveryIncomplete
 from minibroker_client.network.socket_connection import SocketConnection
+from minibroker_client.outbox.offline import OfflineChannel
 from minibroker_client.outbox.sender import OutboxSender
 
 from ...support.waiting import TIMEOUT, wait_until
@@ -69,6 +70,24 @@ def test_a_slow_connection_attempt_does_not_delay_a_publish(connection, proxy, m
     proxy.refusing = False
     published.set()
     wait_until_sent(connection)
+
+
+def test_a_reconnect_does_not_miss_a_declaration_in_progress(
+    connection, real_broker, proxy, monkeypatch
+):
+    go_down(connection, proxy)
+    call = OfflineChannel.call
+
+    def call_as_the_broker_returns(channel, method):
+        proxy.refusing = False
+        with suppress(AssertionError):
+            wait_until(lambda: not len(connection.buffer), timeout=0.2)
+        return call(channel, method)
+
+    monkeypatch.setattr(OfflineChannel, "call", call_as_the_broker_returns)
+    connection.default_channel.declare_queue("new")
+    wait_until_sent(connection)
+    assert "new" in real_broker.vhosts["/"].queues
 
 
 def test_the_application_receives_what_the_thread_could_not_restore(connection, real_broker, proxy):
