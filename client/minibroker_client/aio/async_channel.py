@@ -11,7 +11,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from inspect import isawaitable
-from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -655,7 +654,7 @@ class Channel:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
             while number is None:
-                await shell.ready(None, confirming)
+                await shell.ready(confirming)
                 try:
                     sent = raw.publish(exchange, routing_key, body, record, mandatory, 0)
                     if limit is not None:
@@ -664,7 +663,7 @@ class Channel:
                 except PublisherRefused:
                     raise
                 except PublisherBlocked:
-                    await shell.wait_for_disk(inf)
+                    await shell.wait_for_disk()
             if not confirming:
                 await shell.published(raw)
                 if lifecycle.transaction.enabled:

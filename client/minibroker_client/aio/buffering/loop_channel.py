@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import count
-from math import inf
 from typing import Any
 
 from minibroker.wire.amqp.spec import ConfirmSelect
@@ -134,13 +133,13 @@ class LoopChannel(SendingChannel):
 
     async def _send_when_ready(self, send: Callable[[], MaybeAwaitable[int]]) -> int:
         while True:
-            await self._shell.ready(None, True)
+            await self._shell.ready(True)
             try:
                 return await resolve(send())
             except PublisherRefused:
                 raise
             except PublisherBlocked:
-                await self._shell.wait_for_disk(inf)
+                await self._shell.wait_for_disk()
 
     def _await_confirm(self, number: int, send: Callable[[], MaybeAwaitable[int]]) -> None:
         # A backend's publish is awaited in the task too, so that publishes are sent in batches.

@@ -80,7 +80,7 @@ class _DirectoryShell(SocketShell):
             raise
         await self._loop.create_connection(lambda: self, sock=sock)
 
-    async def wait_for_disk(self, seconds: float) -> None:
+    async def wait_for_disk(self) -> None:
         await self.perform(self.protocol.when_unblocked())
 
     async def published(self, channel: ProtocolChannel) -> None:

@@ -278,7 +278,7 @@ class SocketShell(asyncio.BufferedProtocol, AsyncShell["ProtocolChannel"]):
         if self._events_left >= 0:
             self._reading.set_undispatched(False)
 
-    async def ready(self, _timeout: None, confirming: bool, /) -> None:
+    async def ready(self, confirming: bool, /) -> None:
         """Wait until the broker accepts publishes and the socket is writable.
 
         Without confirms, a message sent to a broker that has disconnected would be lost silently,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from math import inf
 from typing import Any, Literal, Protocol
 
 from minibroker.common.signals import reraise_interrupt, suppress_errors
@@ -22,10 +21,10 @@ type Route = tuple[str, str, bool]
 class PublishWaits(Protocol):
     """The waits of a publish. See `AsyncShell`. Those of a blocking connection never suspend."""
 
-    async def ready(self, seconds: None, confirming: bool, /) -> object:
+    async def ready(self, confirming: bool, /) -> None:
         """Wait until a message can be published."""
 
-    async def wait_for_disk(self, seconds: float) -> None:
+    async def wait_for_disk(self) -> None:
         """Wait after a publish has raised `PublisherBlocked`."""
 
     async def confirmed(self, channel: Any, number: int) -> bool:
@@ -57,7 +56,7 @@ async def publish_batch(
     the first error, after recording all the outcomes that the broker still reports.
     """
     while True:
-        await waits.ready(None, True)
+        await waits.ready(True)
         attempts: list[_Attempt] = []
         try:
             try:
@@ -78,7 +77,7 @@ async def publish_batch(
             _abandon(raw, attempts)
             if isinstance(error, PublisherRefused) or not isinstance(error, PublisherBlocked):
                 raise
-        await waits.wait_for_disk(inf)
+        await waits.wait_for_disk()
 
 
 @dataclass(slots=True, eq=False)

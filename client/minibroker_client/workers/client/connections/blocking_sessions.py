@@ -112,11 +112,11 @@ class CallerSession(Channels, BrokerFacts):
         finally:
             self._idle.append(channel)
 
-    async def ready(self, _timeout: None, _confirming: bool, /) -> None:
+    async def ready(self, _confirming: bool, /) -> None:
         """Return at once. A blocked publish raises, which leads to `wait_for_disk`."""
 
     @abstractmethod
-    async def wait_for_disk(self, seconds: float) -> None:
+    async def wait_for_disk(self) -> None:
         """Wait while the broker blocks publishers. Raises `TimeoutError` at the deadline."""
 
     async def confirmed(self, channel: ClientChannel, number: int) -> bool:
@@ -165,12 +165,12 @@ class InProcessSession(LocalFacts, CallerSession):
             stored.waits_for_storage, stored.delay_reply = False, _once_written
         return channel
 
-    async def ready(self, _timeout: None, _confirming: bool, /) -> None:
+    async def ready(self, _confirming: bool, /) -> None:
         """Let the commit thread sleep through the publishes, because this thread commits them."""
         if self._committer is not None:
             self._committer.begin_own_commit()
 
-    async def wait_for_disk(self, seconds: float) -> None:
+    async def wait_for_disk(self) -> None:
         """Wait while the broker blocks publishers. Raises `TimeoutError` at the deadline."""
         if not (left := time_left()):
             raise TimeoutError
@@ -231,7 +231,7 @@ class SharedSession(CallerSession):
         """Disconnect. Do not wait for a broker that keeps others waiting."""
         self._connection.close(0 if is_in_use or self.blocked else None)
 
-    async def wait_for_disk(self, seconds: float) -> None:
+    async def wait_for_disk(self) -> None:
         """Wait while the broker blocks publishers. Raises `TimeoutError` at the deadline."""
         self._connection.protocol.wait_until_unblocked(time_left())
 
