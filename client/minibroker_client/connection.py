@@ -494,7 +494,7 @@ class Connection:
     def _default_channel_for(self, buffer: Buffer) -> Channel:
         """Return the default channel of a connection whose publishes do not require the broker."""
         lifecycle = self._engine.call_lifecycle()
-        with self._engine.lock:  # so that the buffer's thread cannot reconnect in between
+        with self._engine.lock_in_time():  # so that the buffer's thread cannot reconnect in between
             try:
                 if buffer._try_to_connect():
                     return self._online_channel()
@@ -505,7 +505,7 @@ class Connection:
             return self._offline_channel()
 
     def _online_channel(self) -> Channel:
-        with self._engine.lock:
+        with self._engine.lock_in_time():
             channel = self._default_channel
             if channel is None or not channel.is_open:
                 channel = self._default_channel = self._new_channel()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
@@ -36,7 +36,7 @@ from ..lifecycle.reconnect import (
 from ..lifecycle.recovery import ExclusiveQueueLocked
 from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
 from ..transport.base import Address, ClientConnection, Transport
-from ..transport.deadlines import ReplyDeadline
+from ..transport.deadlines import ReplyDeadline, current_deadline, time_until
 from ..transport.steps import run
 from .closing import finish_all
 from .interface import PublicConnection
@@ -144,6 +144,19 @@ class _CallScope(threading.local):
     """The deadline, on the clock `Connection.monotonic`."""
 
 
+@dataclass(slots=True)
+class _TimedLock:
+    lock: threading.RLock
+    seconds: float
+
+    def __enter__(self) -> None:
+        if not self.lock.acquire(timeout=self.seconds):
+            raise TimeoutError("another thread is still waiting for the broker")
+
+    def __exit__(self, *_: object) -> None:
+        self.lock.release()
+
+
 class Engine:
     """Opens the transport connection of a `Connection`, and replaces it after a loss."""
 
@@ -203,6 +216,11 @@ class Engine:
     def url_count(self) -> int:
         """The number of URLs in one round of failover."""
         return max(1, len(self.connection.alt))
+
+    def lock_in_time(self) -> AbstractContextManager[object]:
+        """Return `lock`, which raises `TimeoutError` at the deadline of this thread's call."""
+        left = time_until(current_deadline.get()) if self.scope.end is None else self.time_left()
+        return self.lock if left is None else _TimedLock(self.lock, max(left, MIN_ATTEMPT_TIMEOUT))
 
     def notice_loss(self) -> None:
         """Check whether the connection was lost, so that the next use reconnects."""
@@ -289,7 +307,7 @@ class Engine:
         self.call_in_scope(connect, timeout or None, lifecycle=lifecycle)
 
     def _collect_if_lost(self, lifecycle: Lifecycle) -> None:
-        with self.lock:
+        with self.lock_in_time():
             if not (lifecycle.connected or lifecycle.closed):
                 self.connection.collect()
 
@@ -305,7 +323,7 @@ class Engine:
     @uninterruptible_if_embedded
     def _attempt(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
         """Connect to the current URL and restore all state, unless another thread has done so."""
-        with self.lock:  # not held between attempts, so that other threads can use the outbox
+        with self.lock_in_time():  # not held between attempts, so that threads can use the outbox
             lifecycle.raise_if_closed()
             if lifecycle.connected:
                 return
@@ -360,7 +378,7 @@ class Engine:
     @uninterruptible_if_embedded
     def reopen(self, lifecycle: Lifecycle, channel: ChannelLifecycle) -> None:
         """Reopen a channel if an error has closed it. Raises that error if no call has yet."""
-        with self.lock:
+        with self.lock_in_time():
             if channel.state is not ChannelState.FAILED:
                 return
             with suppress(RecoverableConnectionError):

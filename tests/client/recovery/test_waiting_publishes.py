@@ -6,7 +6,8 @@ from contextlib import nullcontext, suppress
 import pytest
 
 from minibroker_client import Connection, Queue
-from minibroker_client.exceptions import ConnectionLost, MessageNacked, NotFound
+from minibroker_client.blocking import engine
+from minibroker_client.exceptions import ConnectionLost, MessageNacked, NotFound, OperationalError
 from minibroker_client.network import socket_connection
 from minibroker_client.transport import deadlines
 
@@ -38,6 +39,15 @@ def test_timeout_limits_the_wait_for_a_silent_broker(producer, proxy, monkeypatc
     with pytest.raises(TimeoutError, match="may still be delivered") as raised, batch:
         producer.publish(1, timeout=0.01)
     assert failed(raised) == [(1, "unknown")]
+
+
+def test_timeout_limits_the_wait_for_another_threads_reconnect(producer, proxy, monkeypatch):
+    monkeypatch.setattr(engine, "MIN_ATTEMPT_TIMEOUT", 0.01)
+    producer.publish(0)
+    proxy.cut_and_resume()
+    with ThreadPoolExecutor(1) as thread, producer.connection._engine.lock:
+        publish = thread.submit(producer.publish, 1, retry=True, timeout=0.01)
+        assert isinstance(publish.exception(TIMEOUT), OperationalError)
 
 
 def test_a_message_that_is_lost_with_the_connection_raises(producer, proxy):
