@@ -1026,7 +1026,7 @@ class Connection:
     @uninterruptible_if_embedded
     def _close(self) -> None:
         """Close the connection, even a pooled one, and discard the state needed to recover."""
-        with self._engine.lifecycle.closing:
+        with self._engine.lifecycle.lock_for_closing():
             self._finish_and_close()
 
     def _finish_and_close(self) -> None:

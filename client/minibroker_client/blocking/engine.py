@@ -72,6 +72,7 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
     watcher: WatcherHooks | None = None
     lost_consumers: tuple[StartedConsumer, ...] = ()
     """The consumers that the broker has ended, until `drain_events` has checked them."""
+    is_closing = False
 
     def __init__(self) -> None:
         super().__init__(BLOCKING)
@@ -79,6 +80,11 @@ class Lifecycle(ConnectionLifecycle[ClientConnection]):
         """The windows that may have a failure to report, oldest first."""
         self.closing = threading.RLock()
         """Held by `close`. Publishes with `confirm_window` wait for it, so that its wait ends."""
+
+    def lock_for_closing(self) -> threading.RLock:
+        """Return `closing`, which publishes check from now on."""
+        self.is_closing = True
+        return self.closing
 
     def forked(self) -> None:
         """Replace the lock in a forked child, where the thread that holds it may not exist."""

@@ -55,9 +55,9 @@ class SharedWindow(Window):
         timeout: float | None = None,
     ) -> None:  # fmt: skip
         """Publish a message like `Window.send`, but not while the connection is closing."""
-        gate = self._channel.session.closing
-        if gate.acquire(timeout=closing.CONFIRM_TIMEOUT):
-            gate.release()
+        session = self._channel.session
+        if session.is_closing and session.closing.acquire(timeout=closing.CONFIRM_TIMEOUT):
+            session.closing.release()
         if self._thread.reports is None:
             self._thread.reports = self._reports
         self._last_publish = monotonic()
@@ -142,7 +142,7 @@ class SharedWindow(Window):
 
     def stop_other_threads(self) -> None:
         """Make other threads' publishes wait from now on, so that the exit's wait can end."""
-        self._channel.session.closing.acquire(blocking=False)
+        self._channel.session.lock_for_closing().acquire(blocking=False)
 
     def __del__(self) -> None:
         if self._is_constructed and self:

@@ -351,7 +351,8 @@ class Window:
                     closing.log_unreported("while closing in a signal handler", unreported)
                 return None
             else:
-                return self._give_up(None)
+                if not self._sent:  # otherwise another thread has published meanwhile
+                    return self._give_up(None)
 
     def finish_for_close(self, end: float) -> MiniBrokerClientError | None:
         """Call `_finish` with the limits that apply to closing."""
