@@ -45,6 +45,7 @@ from ..transport.base import (
     Delivery,
     Fetched,
     Listener,
+    LocalChannel,
     PropertyValues,
     Returned,
 )
@@ -187,7 +188,8 @@ class Channel:
         is_immediate = self._shell.confirms_at_once(self._transport)
         self._has_late_confirms = lifecycle.confirming and not is_immediate
         capabilities = get_transport(self._client._urls[0].transport).capabilities
-        self._default_mandatory = lifecycle.confirming and default_mandatory(capabilities)
+        is_answered = lifecycle.confirming or lifecycle.transaction.enabled
+        self._default_mandatory = is_answered and default_mandatory(capabilities)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
             backoff = Backoff(self._client._settings.background_retry)
@@ -686,8 +688,8 @@ class Channel:
     def _on_returned(self, returned: Returned) -> None:
         if self.on_return is not None:
             self.on_return(returned_error(returned))
-        else:
-            self._lifecycle.publishes.record_return(returned)
+        elif not self._lifecycle.publishes.record_return(returned):
+            self._lifecycle.transaction.record_return(returned)
 
     # -- consuming
 
@@ -995,8 +997,12 @@ class Channel:
             ConnectionLost: Some publishes, or the reply to the commit, were lost with the
                 connection.
             PreconditionFailed: An error closed the channel after some of the publishes.
+            MessageReturned: The transaction is committed, but a message's queue was missing.
         """
         await self._lifecycle.transaction.end(self._request, commit=True)
+        if self._shell.is_synchronous:  # its returns would be dispatched only later
+            cast("LocalChannel", self._transport).read_confirms()
+        self._lifecycle.transaction.raise_returns()
 
     @uninterruptible_if_embedded
     async def tx_rollback(self) -> None:

@@ -56,7 +56,7 @@ class Publisher:
     """
 
     __slots__ = (
-        "_attempt", "_channel", "_committed_returns", "_has_had_batch", "_open_batches", "_rebind",
+        "_attempt", "_channel", "_has_had_batch", "_open_batches", "_rebind",
         "_shared", "confirms", "default_mandatory", "topology",
     )  # fmt: skip
 
@@ -76,7 +76,6 @@ class Publisher:
         self._has_had_batch = False
         """Never reset, because threads that begin and end batches would race to rebind."""
         self._shared: SharedWindow | None = None
-        self._committed_returns: list[Returned] = []
 
     @property
     def reports_failures(self) -> bool:
@@ -303,21 +302,14 @@ class Publisher:
         elif channel.has_return_callbacks or not self.reports_failures:
             if (error := channel.dispatch_return(returned)) is not None:
                 raise error
-        elif not publishes.record_return(returned) and channel.transaction.enabled:
-            self._committed_returns.append(returned)
+        elif not publishes.record_return(returned):
+            channel.transaction.record_return(returned)
 
     def raise_returns(self) -> None:
         """Raise for the messages that a commit has just returned."""
         if self.reports_failures and (local := self._channel.transport.local_channel) is not None:
             local.read_confirms()
-        returns, self._committed_returns = self._committed_returns, []
-        if returns:
-            error, messages = returned_error(returns[0]), (each.message for each in returns)
-            name_messages(error, [
-                failed_message("rejected", it.exchange, it.routing_key, it.body, it.properties)
-                for it in messages
-            ])  # fmt: skip
-            raise error
+        self._channel.transaction.raise_returns()
 
     # -- Waiting
 

@@ -8,7 +8,10 @@ from typing import Any
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ConnectionLost, PreconditionFailed
+from ..message import returned_error
+from ..transport.base import Returned
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, MaybeAwaitable, resolve
+from .failures import failed_message, name_messages
 
 type Caller = Callable[[Callable[[ChannelIO], MaybeAwaitable[Any]]], MaybeAwaitable[Any]]
 """Calls a function with the channel's current transport channel, reopening it if necessary."""
@@ -17,7 +20,7 @@ type Caller = Callable[[Callable[[ChannelIO], MaybeAwaitable[Any]]], MaybeAwaita
 class Transaction:
     """The record of what a channel has done since its last commit or rollback."""
 
-    __slots__ = ("_channel", "_requeued", "enabled")
+    __slots__ = ("_channel", "_requeued", "_returned", "enabled")
 
     def __init__(self) -> None:
         self.enabled = False
@@ -26,6 +29,7 @@ class Transaction:
         """The transport channel that received the transaction's first publish."""
         self._requeued: list[int] = []
         """The tags of unseen deliveries that were requeued within the transaction."""
+        self._returned: list[Returned] = []
 
     def enable(self) -> None:
         """Record that the broker has put the channel in transaction mode."""
@@ -40,6 +44,22 @@ class Transaction:
         """Record that unseen deliveries were requeued, so that a rollback can repeat that."""
         if self.enabled:
             self._requeued += tags
+
+    def record_return(self, returned: Returned) -> None:
+        """Record a returned message for `raise_returns`, if a commit may have returned it."""
+        if self.enabled:
+            self._returned.append(returned)
+
+    def raise_returns(self) -> None:
+        """Raise for the messages that a commit has just returned."""
+        returns, self._returned = self._returned, []
+        if returns:
+            error, messages = returned_error(returns[0]), (each.message for each in returns)
+            name_messages(error, [
+                failed_message("rejected", it.exchange, it.routing_key, it.body, it.properties)
+                for it in messages
+            ])  # fmt: skip
+            raise error
 
     def discard(self) -> None:
         """Forget the publishes, because the application has been told that they were lost."""

@@ -284,8 +284,10 @@ def test_an_error_in_a_transaction_after_a_publish_requeues_its_deliveries(defau
 
 
 @pytest.mark.needs("transactions")
-@blocking_only
-def test_a_commit_reports_a_missing_queue(default, endpoint):
+@pytest.mark.core
+def test_a_commit_reports_a_missing_queue(connection, endpoint):
+    default = connection.channel(confirm=False)
+    default.declare_queue("q", durable=True)
     default.tx_select()
     default.publish("", "odrers", b"1")
     default.publish("", "q", b"2")
