@@ -98,17 +98,20 @@ class Confirms:
             return
         self._send_alone(message, time_until(end), confirm_timeout)
 
+    def add_thread(self) -> bool:
+        """Record that this thread publishes on the channel, and return whether others do too."""
+        thread = threading.get_ident()
+        self._thread = thread if self._thread in {None, thread} else 0
+        return not self._thread
+
     def sends_on_trial(self, message: Content, timeout: float | None) -> bool:
         """Publish the first message of a kind on a channel of its own, if threads share this one.
 
         Its rejection would lose the other threads' confirms, and their retries would be duplicates.
         Returns whether the message was published.
         """
-        thread = threading.get_ident()
-        if self._thread is None or self._thread == thread:
-            self._thread = thread
+        if self._thread == threading.get_ident() or not self.add_thread():
             return False
-        self._thread = 0
         exchange, _, body, record, _ = message
         kind = kind_of(exchange, body, partial(getattr, record))
         if kind in self._accepted or len(self._accepted) >= MAX_KINDS:

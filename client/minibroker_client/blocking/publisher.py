@@ -166,11 +166,11 @@ class Publisher:
         return self._describe_or_defer(error, attempt)
 
     def _is_collateral(self, error: MiniBrokerClientError) -> bool:
-        """Return whether a single publish has failed because another call closed the channel."""
+        """Return whether a call has failed because another call closed the channel."""
         channel, raw = self._channel, self._channel.transport
         if not is_channel_closed(error) or channel.closed or raw.lost:
             return False
-        if channel.transaction.enabled or self._own_windows():
+        if channel.transaction.enabled or error.failed_messages:
             return False
         if raw.closed:  # the thread that has received the cause may not have recorded it yet
             channel.fail(raw)
@@ -185,7 +185,8 @@ class Publisher:
             return False
         state, is_rejection = state_after(error), isinstance(error, MessageNacked | MessageReturned)
         batch = self.current_batch() if attempt[6] is None else None
-        is_pipelined = batch is not None and self._channel.transport.socket_channel is not None
+        socket = self._channel.transport.socket_channel
+        is_pipelined = batch is not None and socket is not None and not socket.returns_rejected
         if is_pipelined and isinstance(error, ChannelException) and not is_rejection:
             state = "unsent"  # the server has closed the channel because of an earlier call
         error.failed_messages = (failed_message(state, *attempt[:4]),)
@@ -249,6 +250,7 @@ class Publisher:
         from .window import Window  # noqa: PLC0415 -- often not needed
 
         window = Window(self._channel, self.confirms, size)
+        self.confirms.add_thread()
         _batches.set((window, *_batches.get()))
         self._open_batches.add(window)
         self._channel.session.windows[window] = None
@@ -330,11 +332,17 @@ class Publisher:
         channel, raw = self._channel, self._channel.transport
         if channel.confirming or channel.transaction.enabled or not self.reports_failures:
             return
-        if raw.local_channel or (raw.socket_channel and raw.socket_channel.returns_rejected):
-            raw = channel.usable_transport
-            directory = raw.local_channel or raw.socket_channel
+        if not (raw.local_channel or (raw.socket_channel and raw.socket_channel.returns_rejected)):
+            return
+        raw = channel.usable_transport
+        directory = raw.local_channel or raw.socket_channel
+        try:
             if directory is not None and not directory.confirm_earlier(timeout):
                 raise MessageNacked("the broker could not store all messages")
+        except MiniBrokerClientError as error:
+            if not self._is_collateral(error):
+                raise
+            self.wait_for_disk(timeout)
 
     def wait_before_probe(self) -> None:
         """Wait for pipelined publishes, which a failed passive declaration leaves unknown."""

@@ -113,6 +113,17 @@ def test_another_threads_publish_raises_for_its_own_message(producer, endpoint):
     assert endpoint.take_all("q") == [b"2"]
 
 
+def test_another_threads_missing_exchange_does_not_fail_the_batch(producer, endpoint):
+    with ThreadPoolExecutor(1) as thread, producer.batch():
+        producer.publish(b"0")
+        own = thread.submit(producer.channel.publish, "shpo", "q", b"bad").exception()
+        if endpoint.proxy is not None:
+            assert not producer.channel.closed  # which would lose the batch's confirms
+        producer.publish(b"1")
+    assert isinstance(own, NotFound)
+    assert endpoint.take_all("q") == [b"0", b"1"]
+
+
 def test_an_inner_batch_reports_only_its_own_messages(producer):
     with pytest.raises(MessageReturned) as outer, producer.batch():  # noqa: PT012 -- its end raises
         producer.publish(b"0", "odrers")
