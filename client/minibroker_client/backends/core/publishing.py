@@ -175,6 +175,19 @@ class PublishingChannel(MemoryChannel):
 
     def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
+        writes = self.backend.writes
+        if writes.is_routing:
+            raise RuntimeError(
+                "a signal handler cannot publish while it has interrupted a publish on the same "
+                "connection. Set a flag in the handler, and publish afterwards"
+            )
+        try:
+            writes.is_routing = True
+            return self._add_puts(message, foreign)
+        finally:
+            writes.is_routing = False
+
+    def _add_puts(self, message: PublishArguments, foreign: list[str] | None) -> int:
         backend = self.backend
         first = backend.writes.publish_start = len(backend.writes.puts)
         earlier, last_number = len(backend.writes.publishes), self.publish_tracker.last
