@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.content_types import charset_of
 from minibroker.common.interrupts import hands_over_if_embedded, uninterruptible_if_embedded
+from minibroker.common.real_time import monotonic
 from minibroker.common.signals import reraise_interrupt
 
 from .blocking.closing import close_without_masking
+from .blocking.confirms import PublishTimedOut
 from .blocking.ensuring import call_by_policy
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
@@ -26,6 +28,7 @@ from .exceptions import (
     MiniBrokerClientError,
     NotBoundError,
     NotPublished,
+    OperationalError,
     RecoverableConnectionError,
     RecoveryIncomplete,
 )
@@ -38,7 +41,7 @@ from .serialization import dumps
 from .settings.queue_arguments import milliseconds
 from .settings.spelling import suggest_keywords
 from .settings.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
-from .transport.deadlines import ReplyDeadline
+from .transport.deadlines import ReplyDeadline, time_until
 from .transport.declaration_scope import declaring
 from .transport.property_records import PerMessageProperties, make_record, with_message_properties
 
@@ -439,6 +442,7 @@ class Producer:
         self, request: _PublishRequest, retry_policy: dict[str, Any] | None
     ) -> None:
         """Declare any required entities and publish, with retries if a policy is given."""
+        end = None if request.timeout is None else monotonic() + request.timeout
         try:
             self._publish_in_scope(request, retry_policy)
         except MiniBrokerClientError as error:  # connecting or declaring may have failed
@@ -448,6 +452,10 @@ class Producer:
                 error.failed_messages = (
                     failed_message("unsent" if retry_policy is None else "unknown", *content),
                 )
+            if type(error) is OperationalError and time_until(end) == 0:  # retries have run out
+                late = PublishTimedOut(*error.args)
+                vars(late).update(vars(error))
+                raise late from error.__cause__
             raise
 
     def _publish_in_scope(

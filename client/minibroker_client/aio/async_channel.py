@@ -1000,7 +1000,7 @@ class Channel:
             MessageReturned: The transaction is committed, but a message's queue was missing.
         """
         await self._lifecycle.transaction.end(self._request, commit=True)
-        if self._shell.is_synchronous:  # its returns would be dispatched only later
+        if self._shell.is_synchronous and not self._shell.closed:  # it dispatches returns later
             cast("LocalChannel", self._transport).read_confirms()
         self._lifecycle.transaction.raise_returns()
 

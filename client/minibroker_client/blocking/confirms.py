@@ -36,8 +36,8 @@ MAX_ABANDONED = 1000
 """The number of timed-out or interrupted publishes that `wait_for_confirms` still waits for."""
 
 
-class ConfirmTimeout(OperationalError, TimeoutError):
-    """The broker has not confirmed a message in time. It may still be delivered."""
+class PublishTimedOut(OperationalError, TimeoutError):
+    """The broker was unreachable or silent until a publish's timeout."""
 
 
 class ConfirmBlocked(OperationalError, PublisherBlocked):
@@ -214,7 +214,7 @@ def silence_error(raw: ClientChannel, seconds: float) -> OperationalError:
     text = f"the broker has not confirmed any message for {seconds:.3g} seconds"
     reason = None if raw.socket_channel is None else raw.socket_channel.blocked_reason
     if reason is None:
-        return ConfirmTimeout(f"{text}; the message may still be delivered")
+        return PublishTimedOut(f"{text}; the message may still be delivered")
     return ConfirmBlocked(
         f"{text}, because it is blocking publishers: {reason}. The operation may still take "
         "effect later"

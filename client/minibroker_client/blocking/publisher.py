@@ -211,15 +211,18 @@ class Publisher:
         confirm_timeout: float,
     ) -> None:
         """Publish a message with a `confirm_timeout`. `send` is the channel's usual function."""
-        channel = self._channel
+        channel, socket = self._channel, self._channel.transport.socket_channel
         if self.choose_send() in (channel.transport.publish, self._send_to_directory):
+            if confirm_timeout and socket is not None and socket.returns_rejected:
+                socket.wait_while_blocked(timeout, message[3])
+                timeout = confirm_timeout  # a shared directory answers within `send`
             send(*message, timeout)
             self.wait_for_disk(confirm_timeout)
             return
         capabilities = channel.engine.connection.capabilities
         if capabilities._is_backend:  # it may wait for the confirm in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
-        elif confirm_timeout and (socket := channel.transport.socket_channel) is not None:
+        elif confirm_timeout and socket is not None:
             socket.wait_while_blocked(timeout, message[3])  # `confirm_timeout` begins after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self.confirms.send(*message, timeout, confirm_timeout)
@@ -231,6 +234,8 @@ class Publisher:
         """Publish to a shared directory, whose broker has answered when `publish` returns."""
         if self.confirms.sends_on_trial((exchange, routing_key, body, record, mandatory), timeout):
             return
+        if timeout is not None and (batch := self.current_batch()) is not None:
+            batch.timeout = timeout
         raw, publishes = self._channel.transport, self._channel.publishes
         expected, is_answered = publishes.expect_return(exchange, routing_key, body, record), False
         try:

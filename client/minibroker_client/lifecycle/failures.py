@@ -12,6 +12,7 @@ from ..exceptions import (
     FailedMessage,
     MessageNacked,
     MiniBrokerClientError,
+    PublisherBlocked,
 )
 from ..message import undelivered_message
 from ..transport.base import PropertyValues
@@ -34,7 +35,8 @@ def failed_message(
 
 def state_after(error: Exception) -> Literal["unsent", "rejected", "unknown"]:
     """Return the state of a message whose own publish has raised an error."""
-    if isinstance(error, BufferFull):
+    is_held_back = isinstance(error, PublisherBlocked) and "may still" not in str(error)
+    if is_held_back or isinstance(error, BufferFull):
         return "unsent"
     return "rejected" if isinstance(error, ChannelException | MessageNacked) else "unknown"
 

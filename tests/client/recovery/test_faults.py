@@ -207,8 +207,9 @@ def test_a_blocked_publisher_waits_or_times_out(
             gate.block(MEMORY, lambda: "")
         with pytest.raises(PublisherBlocked, match="low on memory.*may still take effect"):
             producer.publish("goes into the socket", routing_key="q", timeout=0.05)
-        with pytest.raises(PublisherBlocked, match="low on memory"):
+        with pytest.raises(PublisherBlocked, match="low on memory") as raised:
             producer.publish("x", routing_key="q", timeout=0.05)
+        assert [each.state for each in raised.value.failed_messages] == ["unsent"]
         threading.Timer(0.05, lambda: _unblock(gate, guard)).start()
         producer.publish("waits", routing_key="q")
         assert channel.declare_queue("q", passive=True).message_count == 2

@@ -41,6 +41,18 @@ def test_timeout_limits_the_wait_for_a_silent_broker(producer, proxy, monkeypatc
     assert failed(raised) == [(1, "unknown")]
 
 
+@pytest.mark.parametrize("retry", [False, True])
+def test_an_outage_that_outlasts_the_timeout_raises_timeout_error(
+    proxy, scheme, monkeypatch, retry
+):
+    monkeypatch.setattr(engine, "MIN_ATTEMPT_TIMEOUT", 0.01)
+    proxy.refusing = True
+    with Connection(proxy.url(scheme)) as connection, pytest.raises(TimeoutError) as raised:
+        connection.Producer().publish(1, "q", retry=retry, timeout=0.02)
+    assert isinstance(raised.value, OperationalError)
+    assert [each.message.payload for each in raised.value.failed_messages] == [1]
+
+
 def test_timeout_limits_the_wait_for_another_threads_reconnect(producer, proxy, monkeypatch):
     monkeypatch.setattr(engine, "MIN_ATTEMPT_TIMEOUT", 0.01)
     producer.publish(0)
@@ -93,7 +105,7 @@ def test_another_threads_channel_error_does_not_fail_a_publish(producer, real_br
                 guilty = threads.submit(channel.publish, "shpo", "q", b"0")
             else:
                 guilty = threads.submit(channel.declare_queue, "other", passive=True)
-            wait_until(lambda: raw.unconfirmed or raw.waiting)
+            wait_until(lambda: raw.unconfirmed if cause == "publish" else raw.waiting)
             before = raw.unconfirmed
             innocent = [threads.submit(channel.publish, "", "q", body) for body in (b"1", b"2")]
             wait_until(lambda: raw.unconfirmed == before + 2)

@@ -255,7 +255,8 @@ class ProtocolChannel:
 
     def confirm_earlier(self, timeout: float | None) -> bool:
         """Wait for the disk by committing an empty transaction. See `SocketChannel`."""
-        other = cast("ProtocolChannel", self.connection.channel(Listener()))  # only if blocking
+        with ReplyDeadline(timeout):
+            other = cast("ProtocolChannel", self.connection.channel(Listener()))  # only if blocking
         try:
             other.request(spec.TxSelect()).abandoned = True
             self.connection.shell.perform(other.request(spec.TxCommit()), timeout)
