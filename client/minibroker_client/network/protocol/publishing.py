@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 PUBLISH = 60 << 16 | 40
 TICKET_AT = 11
 """The offset of the reserved `ticket` field in the frame of a `basic.publish`."""
+MAX_JOINED_BODY = 2 * LARGE_BODY_SIZE
+"""The size in bytes up to which copying a body costs less than two more system calls."""
 _pack_header = struct.Struct(">IHHQ").pack
 _pack_publish_start = struct.Struct(">BHII2x").pack
 _pack_publish_end = struct.Struct(">?BBH").pack
@@ -48,7 +50,7 @@ class PublishEncoder:
     def __init__(self, connection: ProtocolConnection, number: int) -> None:
         self._connection = connection
         self._number = number
-        self._max_small_body = min(connection.frame_max - FRAME_OVERHEAD, LARGE_BODY_SIZE)
+        self._max_small_body = min(connection.frame_max - FRAME_OVERHEAD, MAX_JOINED_BODY)
         self._max_small_properties = min(connection.max_properties_size, MAX_VALUES)
         self._prefixes: dict[tuple[str, str, bool], bytes] = {}
 
