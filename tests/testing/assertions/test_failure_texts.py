@@ -86,6 +86,7 @@ def test_celery_eta_task_suggests_follow_clock(broker, channel):
         broker.settle(0)
     with broker._activity.customized(lambda _: True, list):
         assert "follow_clock" not in broker._summary()
+    channel.close()  # or the plugin waits for this worker's task
 
 
 # -- Failure messages
