@@ -21,7 +21,6 @@ from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from ... import exceptions
-from ...transport import deadlines
 from ...transport.base import (
     Arguments,
     Fetched,
@@ -309,16 +308,6 @@ class ProtocolChannel:
         """Wait for the confirm of one publish. See `TransportChannel`."""
         when = partial(self.publish_tracker.when_confirmed, number)
         return self._wait(when, partial(self.publish_tracker.take, number), timeout)
-
-    def probe(self) -> Any:
-        """Raise `TimeoutError` if a confirm is late because the broker has stopped reading.
-
-        Over a network, only a blocked connection is tested, because the link may just be slow.
-        """
-        connection, pending = self.connection, answered("basic.cancel")
-        if connection.blocked is not None or connection.address.is_shared_directory:
-            pending = self.request(spec.BasicCancel(""))
-        return connection.shell.perform(pending, deadlines.REPLY_GRACE)
 
     def answer(self, number: int) -> bool | None:
         """Return whether a publish was acked, or `None` if it is unconfirmed.
