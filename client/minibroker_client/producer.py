@@ -720,9 +720,10 @@ class Batch:
         """
         channel, window = self._blocks[-1][:2] if self._blocks else (self.producer.channel, None)
         has_outbox = channel._client.buffer is not None
-        if window is not None and not has_outbox:
+        if window is not None:
             window.flush()
-            if not (channel._lifecycle.closed or channel._lifecycle.session.closed):
-                channel._publisher.wait_for_disk(window.timeout)
-        elif has_outbox or channel._publisher.reports_failures:
-            channel.wait_for_confirms()
+        if window is None or has_outbox:
+            if has_outbox or channel._publisher.reports_failures:
+                channel.wait_for_confirms()
+        elif not (channel._lifecycle.closed or channel._lifecycle.session.closed):
+            channel._publisher.wait_for_disk(window.timeout)

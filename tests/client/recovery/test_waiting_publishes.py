@@ -1,5 +1,6 @@
 """A publish to a server that is silent, is blocking, is lost, or is shared by several threads."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
@@ -7,7 +8,13 @@ import pytest
 
 from minibroker_client import Connection, Queue
 from minibroker_client.blocking import engine
-from minibroker_client.exceptions import ConnectionLost, MessageNacked, NotFound, OperationalError
+from minibroker_client.exceptions import (
+    ConnectionLost,
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+    OperationalError,
+)
 from minibroker_client.network import socket_connection
 from minibroker_client.transport import deadlines
 
@@ -84,6 +91,21 @@ def test_a_batch_lists_its_lost_messages_although_a_publishs_error_was_caught(pr
         with suppress(*connection.recoverable_connection_errors):
             producer.publish(2)
     assert failed(raised) == [(1, "unknown")]
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="requires fork")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_is_not_part_of_its_parents_batch(producer):
+    with producer.batch():
+        if not (child := os.fork()):
+            try:
+                producer.publish(1, "odrers", retry=True)
+            except MessageReturned:
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
 
 
 def test_wait_for_confirms_reports_a_nack_that_a_publish_did_not_wait_for(producer, real_broker):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import nullcontext
 
 library, url = sys.argv[1:]
 if library == "eventlet":
@@ -34,8 +35,9 @@ def on_message(body, message):
 
 
 def publish(greenlet):
-    for number in range(MESSAGES):
-        Producer(connection).publish([greenlet, number], routing_key=queue.name)
+    with Producer(connection).batch(5) if greenlet % 2 else nullcontext():
+        for number in range(MESSAGES):
+            Producer(connection).publish([greenlet, number], routing_key=queue.name)
 
 
 def declare():
