@@ -48,7 +48,8 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
             for number in range(3):
                 queue.put(number)
             assert queue.get(timeout=TIMEOUT).payload == 0
-            queue.put(3)  # this message is in memory when storage fails
+            with pytest.raises(MessageNacked):
+                queue.put(3)  # this message is in memory when storage fails
             assert "has failed permanently" in served.wait_for_log("storage")
             with Connection(url) as other:
                 channel = other.channel()
@@ -63,6 +64,4 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
                 message = queue.get(timeout=TIMEOUT)
                 assert message.payload == number
                 message.ack()
-            with pytest.raises(MessageNacked):
-                connection.wait_for_confirms()
         assert served.shut_down()[0] == 1  # not everything could be written
