@@ -351,9 +351,8 @@ class Publisher:
 
     def wait_before_probe(self) -> None:
         """Wait for pipelined publishes, which a failed passive declaration leaves unknown."""
-        if self._channel.transport.socket_channel is not None:
-            for window in self._own_windows():
-                window.wait_before_probe()
+        for window in self._own_windows():
+            window.wait_before_probe()
 
     def finish(self) -> None:
         """Wait a limited time for pipelined publishes, and raise if any message has failed."""
