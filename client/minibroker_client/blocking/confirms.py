@@ -172,9 +172,14 @@ class Confirms:
     def _send_alone(
         self, message: Content, timeout: float | None, confirm_timeout: float | None
     ) -> None:
-        """Repeat a publish on a transport channel of its own, where an error can only be its."""
+        """Publish a message on a separate transport channel, which no other call can close."""
+
+        def on_returned(returned: Returned) -> None:
+            if not raw.publish_tracker.record_return(returned):
+                self._on_returned(returned)
+
         with ReplyDeadline(timeout):
-            raw = self._channel.session.open_transport().channel(Listener(self._on_returned))
+            raw = self._channel.session.open_transport().channel(Listener(on_returned))
         try:
             _select_confirms(raw)
             self._send_on(raw, message, timeout, confirm_timeout)

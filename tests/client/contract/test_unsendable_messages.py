@@ -6,7 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from minibroker_client import JobClient, aio
-from minibroker_client.exceptions import NotFound, PreconditionFailed, RecoverableConnectionError
+from minibroker_client.exceptions import (
+    MessageReturned,
+    NotFound,
+    PreconditionFailed,
+    RecoverableConnectionError,
+)
 from minibroker_client.network.protocol import publishing
 
 TOO_MANY_VALUES = {"ids": [None] * 70_000}
@@ -122,3 +127,11 @@ def test_a_publish_does_not_hide_that_an_error_has_ended_the_consumers(channel):
         channel.publish("missing", "q", b"bad")
     with pytest.raises(RecoverableConnectionError, match="the channel is closed"):
         channel.publish("", "q", b"1")
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+def test_a_second_threads_first_message_to_an_exchange_is_returned(channel):
+    channel.publish("", "q", b"1")
+    with ThreadPoolExecutor() as threads, pytest.raises(MessageReturned):
+        threads.submit(channel.publish, "amq.direct", "unbound", b"2", mandatory=True).result()
