@@ -33,6 +33,7 @@ from .blocking.transactions import Transactions
 from .exceptions import NotImplementedByBroker
 from .lifecycle.channel import ChannelState
 from .lifecycle.consumers import CancelCallback
+from .lifecycle.declarations import is_durable
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.unavailable import as_unavailable
 from .message import Message, ReceivedMessage, SettledMessage
@@ -171,6 +172,10 @@ class Channel:
 
     # -- `ChannelFacade`
 
+    @property
+    def _is_backend(self) -> bool:
+        return self._client.capabilities._is_backend
+
     def _open_transport(self, source: ChannelSource) -> ChannelIO:
         lifecycle = self._lifecycle
         opened: ChannelIO | None = None
@@ -296,7 +301,7 @@ class Channel:
         type: str = "direct",  # noqa: A002 -- the field's name in AMQP
         *,
         passive: bool = False,
-        durable: bool = False,
+        durable: bool | None = None,
         auto_delete: bool = False,
         internal: bool = False,
         arguments: Arguments = None,
@@ -307,7 +312,8 @@ class Channel:
             name: The exchange name.
             type: The exchange type, such as `direct`, `topic`, `fanout` or `headers`.
             passive: Only check that the exchange exists.
-            durable: Make the exchange survive a broker restart.
+            durable: Make the exchange survive a broker restart. Defaults to true unless the
+                exchange is auto-delete.
             auto_delete: Delete the exchange when its last binding is removed.
             internal: Accept messages only from other exchanges, not from publishers.
             arguments: Optional arguments, such as `alternate-exchange`.
@@ -316,6 +322,7 @@ class Channel:
             NotFound: `passive` is set and the exchange does not exist.
             PreconditionFailed: The exchange exists with different properties.
         """
+        durable = is_durable(durable, name, auto_delete)
         self._call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
@@ -368,7 +375,7 @@ class Channel:
         name: str = "",
         *,
         passive: bool = False,
-        durable: bool = False,
+        durable: bool | None = None,
         exclusive: bool = False,
         auto_delete: bool = False,
         arguments: Arguments = None,
@@ -378,7 +385,8 @@ class Channel:
         Args:
             name: The queue name. If it is empty, the broker generates one.
             passive: Only check that the queue exists.
-            durable: Make the queue survive a broker restart.
+            durable: Make the queue survive a broker restart. Defaults to true for a named queue
+                that is neither exclusive nor auto-delete.
             exclusive: Restrict the queue to this connection, and delete it when the connection
                 closes.
             auto_delete: Delete the queue when its last consumer is cancelled.
@@ -392,6 +400,7 @@ class Channel:
             PreconditionFailed: The queue exists with different properties.
             ResourceLocked: The queue is exclusive to another connection.
         """
+        durable = is_durable(durable, name, exclusive or auto_delete)
         declared: Declared = self._call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip

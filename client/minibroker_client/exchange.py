@@ -12,12 +12,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from minibroker.common.content_types import charset_of
+from minibroker.wire.amqp.spec import ExchangeDeclare
 
 from . import message as messages
 from .abstract import Entity
 from .channel import Channel, ConnectionLike
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments
+from .transport.property_records import to_field_table
 
 if TYPE_CHECKING:
     from .queue import Queue
@@ -125,7 +127,7 @@ class Exchange(Entity):
             NotFound: The declaration is passive and the exchange does not exist.
             PreconditionFailed: The exchange exists with different properties.
         """
-        if self.no_declare or not self.name or self.name.startswith("amq."):
+        if not self._needs_declaring:
             return
         (channel or self.channel).declare_exchange(
             self.name,
@@ -135,6 +137,17 @@ class Exchange(Entity):
             auto_delete=self.auto_delete,
             arguments=self.arguments,
         )
+
+    @property
+    def _needs_declaring(self) -> bool:
+        return bool(self.name) and not (self.no_declare or self.name.startswith("amq."))
+
+    def _declaration(self) -> ExchangeDeclare:
+        """Return the method that `declare` sends, for the clients that have no blocking channel."""
+        return ExchangeDeclare(
+            self.name, self.type, self.passive, self.durable, self.auto_delete,
+            arguments=to_field_table(self.arguments),
+        )  # fmt: skip
 
     def bind_to(
         self,

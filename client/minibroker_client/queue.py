@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar
 
+from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
+
 from .abstract import Entity, as_dict_value
 from .channel import Channel, ConnectionLike
 from .exceptions import ContentDisallowed
@@ -19,6 +21,7 @@ from .settings.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Declared
 from .transport.declaration_scope import declaring
+from .transport.property_records import to_field_table
 
 
 class Queue(Entity):
@@ -210,6 +213,30 @@ class Queue(Entity):
         if isinstance(self.dead_letter_exchange, Exchange):
             options["dead_letter_exchange"] = self.dead_letter_exchange.name
         return to_rabbitmq_queue_arguments(self.queue_arguments, **options) or None
+
+    # The steps of `declare` as methods, for the clients that have no blocking channel.
+
+    def _declaration(self) -> QueueDeclare:
+        return QueueDeclare(
+            self.name, False, self.durable, self.exclusive, self.auto_delete,
+            arguments=to_field_table(self._arguments()),
+        )  # fmt: skip
+
+    def _exchange_declarations(self) -> list[ExchangeDeclare]:
+        sources = (each.exchange for each in self.bindings)
+        return [
+            each._declaration()
+            for each in (self.exchange, self.dead_letter_exchange, *sources)
+            if isinstance(each, Exchange) and each._needs_declaring
+        ]
+
+    def _binding_methods(self, name: str) -> list[QueueBind]:
+        own = binding(self.exchange, self.routing_key, self.binding_arguments)
+        return [
+            QueueBind(name, source, each.routing_key, arguments=to_field_table(each.arguments))
+            for each in (own, *self.bindings)
+            if (source := exchange_name(each.exchange or ""))
+        ]
 
     def queue_bind(self, nowait: bool = False, channel: Channel | None = None) -> None:
         """Bind the queue to its own exchange with its routing key.

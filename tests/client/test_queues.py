@@ -64,6 +64,7 @@ def test_times_are_seconds_and_become_milliseconds(channel: Channel) -> None:
     queue(channel).declare()
     channel.declare_queue(
         "q",
+        durable=False,
         arguments={
             "x-expires": 1500, "x-message-ttl": 250, "x-max-length": 3, "x-max-length-bytes": 400,
             "x-max-priority": 5, "x-overflow": "reject-publish",

@@ -84,7 +84,7 @@ class Ours:
         await self._queue.purge()
 
     async def close(self) -> None:
-        await self._queue.delete()
+        await self._queue.delete(if_unused=False, if_empty=False)
         await self._connection.close()
 
 

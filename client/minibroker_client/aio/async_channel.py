@@ -25,9 +25,11 @@ from ..exceptions import (
     PublisherRefused,
     RecoverableConnectionError,
 )
+from ..exchange import Exchange as ExchangeDefinition
 from ..lifecycle import trace_hooks
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
 from ..lifecycle.consumers import CancelCallback, needs_lasting_consumer
+from ..lifecycle.declarations import is_durable
 from ..lifecycle.missing_queues import (
     await_missing_queues,
     needs_node_check,
@@ -38,6 +40,7 @@ from ..lifecycle.pulling import has_limit
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
+from ..queue import Queue as QueueDefinition
 from ..transport import get_transport
 from ..transport.base import (
     Arguments,
@@ -49,6 +52,7 @@ from ..transport.base import (
     PropertyValues,
     Returned,
 )
+from ..transport.declaration_scope import async_declaring
 from ..transport.method_fields import body_bytes
 from ..transport.property_records import to_field_table
 from ..transport.publishes import default_mandatory, nack_error
@@ -153,6 +157,10 @@ class Channel:
         return self._lifecycle.transaction.enabled
 
     # -- `ChannelFacade`
+
+    @property
+    def _is_backend(self) -> bool:
+        return self._shell.is_backend
 
     async def _open_transport(self, source: ChannelSource) -> ChannelIO:
         lifecycle = self._lifecycle
@@ -315,10 +323,10 @@ class Channel:
 
     async def declare_queue(
         self,
-        name: str = "",
+        name: str | QueueDefinition = "",
         *,
         passive: bool = False,
-        durable: bool = False,
+        durable: bool | None = None,
         exclusive: bool = False,
         auto_delete: bool = False,
         arguments: Arguments = None,
@@ -326,9 +334,11 @@ class Channel:
         """Create a queue, or check that an equivalent one exists.
 
         Args:
-            name: The queue name. If it is empty, the broker generates one.
+            name: The queue name. If it is empty, the broker generates one. Or, as the only
+                argument, a `minibroker_client.Queue` to declare with its exchanges and bindings.
             passive: Only check that the queue exists.
-            durable: Make the queue survive a broker restart.
+            durable: Make the queue survive a broker restart. Defaults to true for a named queue
+                that is neither exclusive nor auto-delete.
             exclusive: Restrict the queue to this connection, and delete it when the connection
                 closes.
             auto_delete: Delete the queue when its last consumer is cancelled.
@@ -342,18 +352,37 @@ class Channel:
             PreconditionFailed: The queue exists with different properties.
             ResourceLocked: The queue is exclusive to another connection.
         """
+        if isinstance(name, QueueDefinition):
+            _check_unset(name, durable is not None, passive, exclusive, auto_delete, arguments)
+            return await self._declare_definition(name)
+        durable = is_durable(durable, name, exclusive or auto_delete)
         declared: Declared = await self._call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Queue(self, declared)
 
+    async def _declare_definition(self, definition: QueueDefinition) -> Queue:
+        if definition.no_declare:
+            queue = await self.get_queue(definition.name)
+        else:
+            for exchange in definition._exchange_declarations():
+                await self._call(exchange)
+            queue = Queue(self, await self._call(definition._declaration()))
+            async with async_declaring():
+                for binding in definition._binding_methods(queue.name):
+                    await self._call(binding)
+            if definition.on_declared is not None:
+                definition.on_declared(*queue.declared)
+        queue._consumer_arguments = definition.consumer_arguments
+        return queue
+
     async def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
         self,
-        name: str,
+        name: str | ExchangeDefinition,
         type: str = "direct",  # noqa: A002 -- the field's name in AMQP
         *,
         passive: bool = False,
-        durable: bool = False,
+        durable: bool | None = None,
         auto_delete: bool = False,
         internal: bool = False,
         arguments: Arguments = None,
@@ -361,10 +390,11 @@ class Channel:
         """Create an exchange, or check that an equivalent one exists.
 
         Args:
-            name: The exchange name.
+            name: The exchange name. Or, as the only argument, a `minibroker_client.Exchange`.
             type: The exchange type, such as `direct`, `topic`, `fanout` or `headers`.
             passive: Only check that the exchange exists.
-            durable: Make the exchange survive a broker restart.
+            durable: Make the exchange survive a broker restart. Defaults to true unless the
+                exchange is auto-delete.
             auto_delete: Delete the exchange when its last binding is removed.
             internal: Accept messages only from other exchanges, not from publishers.
             arguments: Optional arguments, such as `alternate-exchange`.
@@ -376,6 +406,13 @@ class Channel:
             NotFound: `passive` is set and the exchange does not exist.
             PreconditionFailed: The exchange exists with different properties.
         """
+        if isinstance(name, ExchangeDefinition):
+            is_set = type != "direct" or durable is not None
+            _check_unset(name, is_set, passive, auto_delete, internal, arguments)
+            if name._needs_declaring:
+                await self._call(name._declaration())
+            return Exchange(self, name.name)
+        durable = is_durable(durable, name, auto_delete)
         await self._call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
@@ -514,6 +551,11 @@ class Channel:
         with self._client._lifecycle.deleting_queue(name):
             deleted: spec.QueueDeleteOk = await self._call(method)
         return deleted.message_count
+
+    async def _describe(self, queue: str, min_length: int = 0) -> spec.QueueDeclare | None:
+        """Return what can be found out about a queue. See `ChannelLifecycle.describe`."""
+        await self._ready()
+        return await self._client.undoing.finish(self._lifecycle.describe(queue, min_length))
 
     # -- publishing
 
@@ -1036,6 +1078,11 @@ class Channel:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _check_unset(definition: object, *options: object) -> None:
+    if any(options):
+        raise TypeError(f"{definition!r} describes itself: pass its options to its constructor")
 
 
 async def _second_of(replies: tuple[MaybeAwaitable[Any], ...]) -> Any:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from ..exchange import Exchange as ExchangeDefinition
 from ..exchange import maybe_delivery_mode
 from ..producer import Producer as BlockingProducer
 from ..settings.sqs_arguments import DELAY_UNSUPPORTED
@@ -195,6 +196,6 @@ class Exchange(Producer):
         return f"<Exchange {self.name!r}>"
 
 
-def name_of(exchange: Exchange | str) -> str:
-    """The name of an exchange that may be given as an object."""
-    return exchange.name if isinstance(exchange, Exchange) else exchange
+def name_of(exchange: Exchange | ExchangeDefinition | str) -> str:
+    """Return the name of an exchange that may be given as an object."""
+    return exchange.name if isinstance(exchange, Exchange | ExchangeDefinition) else exchange

@@ -11,7 +11,7 @@ from minibroker.common.interrupts import uninterruptible, uninterruptible_if_emb
 from minibroker.common.publish_roles import hand_out
 
 from ..exceptions import ConsumerCancelled
-from ..lifecycle.consumers import describe_cancellation, has_delivery_limit
+from ..lifecycle.consumers import describe_cancellation, is_quorum
 from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..lifecycle.pulling import has_limit, is_prefetching_harmless
 from ..transport.base import Arguments, Declared
@@ -41,6 +41,8 @@ class Queue:
         """The broker's reply to the declaration, with the message and consumer counts
         at that time.
         """
+        self._consumer_arguments: Arguments = None
+        """The defaults from the `minibroker_client.Queue` that was declared."""
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return ForLoopIterator(self.iterator())
@@ -62,31 +64,33 @@ class Queue:
         Returns:
             The iterator. Its consumer starts on first use.
         """
-        return QueueIterator(self, no_ack, exclusive, arguments)
+        return QueueIterator(self, no_ack, exclusive, arguments or self._consumer_arguments)
 
     async def bind(
-        self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
+        self, exchange: Exchange | str, routing_key: str | None = None, arguments: Arguments = None
     ) -> None:
         """Bind the queue to an exchange.
 
         Args:
             exchange: The exchange or its name.
-            routing_key: The binding key.
+            routing_key: The binding key. Defaults to the queue's name.
             arguments: Binding arguments.
         """
-        await self.channel.bind_queue(self.name, name_of(exchange), routing_key, arguments)
+        key = self.name if routing_key is None else routing_key
+        await self.channel.bind_queue(self.name, name_of(exchange), key, arguments)
 
     async def unbind(
-        self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
+        self, exchange: Exchange | str, routing_key: str | None = None, arguments: Arguments = None
     ) -> None:
         """Remove a binding between the queue and an exchange.
 
         Args:
             exchange: The exchange or its name.
-            routing_key: The key that the binding was created with.
+            routing_key: The key that the binding was created with. Defaults to the queue's name.
             arguments: The arguments that the binding was created with.
         """
-        await self.channel.unbind_queue(self.name, name_of(exchange), routing_key, arguments)
+        key = self.name if routing_key is None else routing_key
+        await self.channel.unbind_queue(self.name, name_of(exchange), key, arguments)
 
     async def consume(  # noqa: PLR0913 -- as Channel.consume
         self,
@@ -116,7 +120,7 @@ class Queue:
         """
         return await self.channel.consume(
             self.name, callback, tag=tag, no_ack=no_ack, exclusive=exclusive,
-            arguments=arguments, on_cancel=on_cancel, limit=limit,
+            arguments=arguments or self._consumer_arguments, on_cancel=on_cancel, limit=limit,
         )  # fmt: skip
 
     async def cancel(self, tag: str) -> None:
@@ -142,8 +146,8 @@ class Queue:
         """Remove all ready messages from the queue and return the number removed."""
         return await self.channel.purge_queue(self.name)
 
-    async def delete(self, if_unused: bool = False, if_empty: bool = False) -> int:
-        """Delete the queue.
+    async def delete(self, if_unused: bool = True, if_empty: bool = True) -> int:
+        """Delete the queue, by default only if it has neither consumers nor messages.
 
         Args:
             if_unused: Delete the queue only if it has no consumers.
@@ -154,7 +158,14 @@ class Queue:
 
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
+            ValueError: The queue is a quorum queue, which supports neither condition.
         """
+        # The broker would close the connection, with an error that names no remedy.
+        if (if_unused or if_empty) and is_quorum(await self.channel._describe(self.name)):
+            raise ValueError(
+                f"quorum queue {self.name!r} cannot be deleted on a condition. To delete it with "
+                "any messages and consumers, pass if_unused=False and if_empty=False"
+            )
         return await self.channel.delete_queue(self.name, if_unused, if_empty)
 
     def __repr__(self) -> str:
@@ -185,7 +196,7 @@ class QueueIterator:
             queue.name, ends and self._may_prefetch, channel._transactional
         )
         """Whether each message is acked when it is read."""
-        if self._acks_on_read and declared is not None and has_delivery_limit(declared.arguments):
+        if self._acks_on_read and is_quorum(declared):
             arguments = without_consumer_timeout(arguments)
         self._options = no_ack and not self._acks_on_read, exclusive, arguments
         self._messages = channel._new_backlog()

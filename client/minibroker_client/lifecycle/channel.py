@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, NotFound, RecoverableConnectionError
-from ..transport.base import Arguments, Delivery, Listener
+from ..transport.base import Arguments, Delivery
 from ..transport.declaration_scope import without_waiting
 from ..transport.publishes import PublishTracker
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
@@ -25,6 +25,7 @@ from .consumers import (
     StartedConsumer,
     change_prefetch,
 )
+from .declarations import SideChannel, describe_queue, has_default_type
 from .deliveries import DeliveryBuffer
 from .named_queues import redeclarations
 from .reply_texts import is_queue_unavailable
@@ -81,6 +82,11 @@ TRANSITIONS: dict[tuple[ChannelState, ChannelEvent], ChannelState] = {
 
 class ChannelFacade(Protocol):
     """The blocking or asyncio `Channel`, which provides the I/O for its lifecycle."""
+
+    @property
+    def _is_backend(self) -> bool:
+        """Whether the channel leads to a backend such as Redis, and not to a broker."""
+        ...
 
     def _open_transport(self, source: ChannelSource) -> MaybeAwaitable[ChannelIO]:
         """Open a transport channel whose listener reports to the lifecycle."""
@@ -351,15 +357,31 @@ class ChannelLifecycle:
 
     async def rejection_of(self, *methods: spec.MethodRecord) -> ChannelException | None:
         """Execute methods on a separate channel, and return the error if the broker rejects one."""
-        channel = await resolve(self.source.channel(Listener()))
         try:
-            for method in methods:
-                await resolve(channel.call(method))
+            async with SideChannel(self.source) as channel:
+                for method in methods:
+                    await channel.call(method)
         except ChannelException as error:
             return error
-        finally:
-            await resolve(channel.close())
         return None
+
+    async def describe(self, queue: str, min_length: int = 0) -> spec.QueueDeclare | None:
+        """Return a queue's declaration, with its type if the virtual host's default applies.
+
+        The broker logs each wrong guess about a queue that the connection has not declared. The
+        result for such a queue is therefore `None` unless it has `min_length` messages.
+        """
+        topology = self._scope.topology
+        declared = topology.described.get(queue) or topology.queues.get(queue)
+        if self.facade._is_backend or (declared is not None and not has_default_type(declared)):
+            return declared
+        async with SideChannel(self.source) as channel:
+            if declared is None:
+                return await describe_queue(channel, queue, {}, min_length)
+            described = await describe_queue(channel, queue, dict(declared.arguments))
+        if described is not None:
+            topology.described[queue] = described
+        return described or declared
 
     async def check_streams(self, positions: dict[str, StreamPosition]) -> None:
         """Reset the positions in deleted streams. Call this before declaring the streams again."""

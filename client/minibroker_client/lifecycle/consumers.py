@@ -50,6 +50,11 @@ def has_delivery_limit(arguments: Arguments) -> bool:
     return (arguments or {}).get("x-queue-type") == "quorum"
 
 
+def is_quorum(queue: spec.QueueDeclare | None) -> bool:
+    """Return whether a queue is known to be a quorum queue. See `has_delivery_limit`."""
+    return queue is not None and has_delivery_limit(queue.arguments)
+
+
 def needs_lasting_consumer(queue: spec.QueueDeclare | None) -> bool:
     """Return whether cancelling a consumer might delete its queue or lose its place.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from minibroker.wire.properties import DELAYED_EXCHANGE
 
 from ..exceptions import AccessRefused, NotFound, PreconditionFailed, RecoverableConnectionError
@@ -10,6 +12,22 @@ _MISSING_QUEUE = "NOT_FOUND - no "
 _UNAVAILABLE_QUEUE = (
     "down or inaccessible", "due to timeout", "stopped by supervisor", "failed to restart",
 )  # fmt: skip
+_MISMATCH = re.compile(
+    r"inequivalent arg '(?P<name>[^']+)'.* but current is "
+    r"(?:none|(?:the value )?'(?P<value>.*?)'(?: of type '(?P<type>\w+)')?)(?: \(.*)?$"
+)
+
+
+def current_setting(error: Exception) -> tuple[str, object] | None:
+    """Return the setting for which a declaration was rejected, and its value or `None`."""
+    if (found := _MISMATCH.search(str(error))) is None:
+        return None
+    name, text = found["name"], found["value"]
+    if text is None or found["type"] == "longstr":
+        return name, text
+    if re.fullmatch(r"-?[0-9]+", text):
+        return name, int(text)
+    return name, {"true": True, "false": False}.get(text, text)
 
 
 def is_queue_unavailable(error: BaseException | None) -> bool:

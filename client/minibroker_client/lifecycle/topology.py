@@ -40,6 +40,8 @@ class Topology:
         self.exchanges: dict[str, ExchangeDeclare] = {}
         self.queues: dict[str, QueueDeclare] = {}
         """The queues by their actual names. A server-named queue's record has an empty name."""
+        self.described: dict[str, QueueDeclare] = {}
+        """The declared queues that the broker has described, including their default type."""
         self._bindings: dict[Key, Bind] = {}
         self._ends: dict[End | Route, dict[Key, Bind]] = {}
         """The bindings by each of their ends, and by their route."""
@@ -69,6 +71,8 @@ class Topology:
             case QueueDeclare(passive=False):
                 before = self.queues.get(answer.queue, method)
                 self.queues[answer.queue] = method
+                if before != method:
+                    self.described.pop(answer.queue, None)
             case QueueBind() | ExchangeBind() if method[0]:  # "" is the last declared queue
                 key = _key(method)
                 before = self._bindings[key] = method
@@ -108,6 +112,7 @@ class Topology:
         """Remove a queue and its bindings."""
         self.changes += 1
         self.queues.pop(name, None)
+        self.described.pop(name, None)
         self._unbind(*self._ends.get((True, name), ()))
         self.matches = {}
 

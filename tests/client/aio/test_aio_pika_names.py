@@ -121,23 +121,24 @@ def test_get_finds_only_an_existing_object(run, method, name):
     run(test)
 
 
-@pytest.mark.parametrize(("condition", "reason"), [("if_empty", "empty"), ("if_unused", "in use")])
-def test_queue_is_deleted_unless_a_condition_fails(run, condition, reason):
+@pytest.mark.parametrize(("condition", "reason"), [("if_unused", "empty"), ("if_empty", "in use")])
+def test_delete_has_each_condition_unless_it_is_turned_off(run, condition, reason):
     async def test(connection):
         queue = await queue_with(connection, b"1", b"2")
         await queue.channel.qos(1)
         await queue.consume(lambda _: None)
         other = await (await connection.channel()).get_queue("q")
         with pytest.raises(PreconditionFailed, match=reason):
-            await other.delete(**{condition: True})
-        assert await queue.delete()
+            await other.delete(**{condition: False})
+        assert await queue.delete(if_unused=False, if_empty=False)
 
     run(test)
 
 
 async def objects_of(connection, body):
     channel = await connection.channel()
-    exchange, queue = await channel.declare_exchange("x"), await channel.declare_queue("q")
+    exchange = await channel.declare_exchange("x", durable=True)
+    queue = await channel.declare_queue("q", durable=True)
     await channel.default_exchange.publish(body, "q")
     return {
         "connection": connection, "channel": channel, "exchange": exchange, "queue": queue,

@@ -115,7 +115,7 @@ def test_a_consumer_cancelled_by_the_broker_leaves_no_state_behind(run: Run) -> 
         queue = await channel.declare_queue("q")
         ended: list[str] = []
         await queue.consume(print, on_cancel=ended.append)
-        await queue.delete()
+        await queue.delete(if_unused=False, if_empty=False)
         await async_wait_until(lambda: ended)
         assert not channel._backlogs
 

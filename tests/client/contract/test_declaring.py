@@ -43,3 +43,17 @@ def test_exchanges_are_bound_to_exchanges_and_everything_is_undone(connection, c
     channel.delete_exchange("e")
     assert not topology.exchanges
     assert channel.delete_queue("q", if_empty=True) == 0
+
+
+@pytest.mark.needs(lease=False)
+@pytest.mark.parametrize(
+    ("options", "durable"),
+    [({}, True), ({"auto_delete": True}, False), ({"durable": False}, False)],
+)
+def test_a_named_queue_or_exchange_is_durable_unless_it_is_temporary(
+    channel, endpoint, options, durable
+):
+    channel.declare_queue("a", **options)
+    channel.declare_exchange("a", **options)
+    endpoint.observer.declare_queue("a", **options | {"durable": durable})
+    endpoint.observer.declare_exchange("a", **options | {"durable": durable})

@@ -216,7 +216,7 @@ def test_an_outbox_follows_its_own_bindings_to_a_delayed_exchange(plugin, tmp_pa
         plugin.url, transport_options={"buffer": {"directory": tmp_path}}
     ) as connection:
         channel, arguments = connection.channel(), {"x-delayed-type": "direct"}
-        channel.declare_exchange("later", "x-delayed-message", arguments=arguments)
+        channel.declare_exchange("later", "x-delayed-message", durable=False, arguments=arguments)
         for name in "front", "elsewhere":
             channel.declare_exchange(name, "fanout")
         channel.bind_exchange("later", "front")

@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from minibroker.wire.amqp.spec import QueueBind
-
-from ...exceptions import AccessRefused, NotFound, PreconditionFailed
-from ...exchange import binding
-from ...transport.property_records import to_field_table
-from .reply_texts import current_setting
+from ...exceptions import PreconditionFailed
+from ...lifecycle.declarations import DELIVERY_LIMIT, NO_DELIVERY_LIMIT, QUORUM, ensure_queue
+from ...lifecycle.reply_texts import current_setting
 
 if TYPE_CHECKING:
     from ...queue import Queue
-    from ...transport.base import Declared
     from .channels import Channels
 
-QUORUM = {"x-queue-type": "quorum"}
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
 """The arguments with which a quorum queue cannot lose a message while dead-lettering it."""
-QUEUE_TYPE, DELIVERY_LIMIT = "x-queue-type", "x-delivery-limit"
-NO_DELIVERY_LIMIT = {DELIVERY_LIMIT: 2**31 - 1}
-"""The documented value for "unlimited" is -1, but RabbitMQ 3 then drops each requeued message."""
 DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
 """The arguments of a delay queue that loses nothing, and that an operator can inspect."""
 
@@ -33,8 +25,9 @@ async def declare_work_queue(pool: Channels, name: str, definition: Queue | None
         return
     if definition.no_declare:
         return
+    method = definition._declaration()
     try:
-        await _declare_with_bindings(pool, definition, {})
+        await pool.call(method)
     except PreconditionFailed as error:
         if current_setting(error) != (DELIVERY_LIMIT, NO_DELIVERY_LIMIT[DELIVERY_LIMIT]):
             error.add_note(
@@ -43,41 +36,8 @@ async def declare_work_queue(pool: Channels, name: str, definition: Queue | None
             )
             raise
         # It is another handler's dead-letter queue.
-        await _declare_with_bindings(pool, definition, NO_DELIVERY_LIMIT)
-
-
-async def ensure_queue(pool: Channels, name: str, arguments: dict[str, Any]) -> Declared | None:
-    """Declare a durable queue, or accept an existing one that an operator has configured.
-
-    Returns the broker's reply, or `None` if the queue is not known to have these arguments.
-    """
-    try:
-        return await pool.declare(name, durable=True, arguments=arguments)
-    except (AccessRefused, PreconditionFailed) as error:
-        try:
-            await pool.declare(name, passive=True)
-        except NotFound:
-            raise error from error.__cause__
-        return None
-
-
-async def _declare_with_bindings(pool: Channels, queue: Queue, defaults: dict[str, Any]) -> None:
-    await pool.declare(
-        queue.name, durable=queue.durable, exclusive=queue.exclusive,
-        auto_delete=queue.auto_delete, arguments=defaults | (queue._arguments() or {}),
-    )  # fmt: skip
-    own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
-    bindings = []
-    for each in (own, *queue.bindings):
-        exchange = each.exchange
-        if exchange is None or not exchange.name:
-            continue
-        if not (exchange.no_declare or exchange.name.startswith("amq.")):
-            await pool.declare_exchange(
-                exchange.name, exchange.type, exchange.arguments, passive=exchange.passive,
-                durable=exchange.durable, auto_delete=exchange.auto_delete,
-            )  # fmt: skip
-        table = to_field_table(each.arguments)
-        bindings.append(QueueBind(queue.name, exchange.name, each.routing_key, arguments=table))
-    if bindings:
+        await pool.call(method._replace(arguments={**NO_DELIVERY_LIMIT, **method.arguments}))
+    for exchange in definition._exchange_declarations():
+        await pool.call(exchange)
+    if bindings := definition._binding_methods(definition.name):
         await pool.bind(*bindings)

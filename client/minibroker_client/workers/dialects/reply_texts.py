@@ -2,25 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
-MISMATCH = re.compile(
-    r"inequivalent arg '(?P<name>[^']+)'.* but current is "
-    r"(?:none|(?:the value )?'(?P<value>.*?)'(?: of type '(?P<type>\w+)')?)(?: \(.*)?$"
-)
-
-
-def current_setting(error: Exception) -> tuple[str, object] | None:
-    """Return the setting for which a declaration was rejected, and its value or `None`."""
-    if (found := MISMATCH.search(str(error))) is None:
-        return None
-    name, text = found["name"], found["value"]
-    if text is None or found["type"] == "longstr":
-        return name, text
-    if re.fullmatch(r"-?[0-9]+", text):
-        return name, int(text)
-    return name, {"true": True, "false": False}.get(text, text)
-
 
 def is_shutdown(reason: Exception | None) -> bool:
     """Return whether a broker closed a connection because it was shutting down."""

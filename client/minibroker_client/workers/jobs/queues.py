@@ -10,19 +10,19 @@ from typing import Any
 from minibroker.jobs.names import dead_queue, result_queue, retry_queue
 
 from ...exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
-from ...queue import Queue
-from ...transport.base import UnknownCount
-from ..common import NoRoomForQueue, logger
-from ..dialects.declarations import (
-    AT_LEAST_ONCE,
-    DELAY_QUEUE,
+from ...lifecycle.declarations import (
+    CLASSIC,
     DELIVERY_LIMIT,
     NO_DELIVERY_LIMIT,
     QUEUE_TYPE,
     QUORUM,
-    declare_work_queue,
     ensure_queue,
+    read_settings,
 )
+from ...queue import Queue
+from ...transport.base import UnknownCount
+from ..common import NoRoomForQueue, logger
+from ..dialects.declarations import AT_LEAST_ONCE, DELAY_QUEUE, declare_work_queue
 from ..handlers.handler import Handler
 from ..sessions.session import Session
 from .policy import Rules
@@ -102,7 +102,7 @@ class HandlerQueues:
         """Declare the dead-letter queue, the queue of results and the delay queues."""
         await self._declare_dead_letter_queue(session)
         if self.handler.keep:  # the default type may be quorum
-            await ensure_queue(session.pool, self.results, {QUEUE_TYPE: "classic"})
+            await ensure_queue(session.pool, self.results, CLASSIC)
         if not session.dialect.has_delay_queues:
             return
         for key in sorted(
@@ -129,7 +129,7 @@ class HandlerQueues:
     async def _inspect_work_queue(self, session: Session) -> None:
         name, definition, dialect = self.handler.queue, self.handler.definition, session.dialect
         if definition is None:
-            settings = await dialect.read_settings(name, {})
+            settings = await read_settings(session.pool, name, {})
         else:
             settings = await _settings_of(session, definition)
         given = {} if definition is None else definition.queue_arguments or {}
@@ -146,7 +146,7 @@ class HandlerQueues:
             unlimited = NO_DELIVERY_LIMIT if dialect.default_delivery_limit else {}
             self._dead_letter_arguments = QUORUM | unlimited
         elif known.get(QUEUE_TYPE) == "classic":  # the default type may be quorum
-            self._dead_letter_arguments = {QUEUE_TYPE: "classic"}
+            self._dead_letter_arguments = CLASSIC
         rules.delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
         rules.lowest_delivery_limit = dialect.lowest_delivery_limit(name, known)
         rules.is_ordered = bool(known.get("x-single-active-consumer"))
@@ -166,7 +166,7 @@ class HandlerQueues:
         count = declared and declared.message_count
         if isinstance(count, UnknownCount) and count.is_missing:
             self.warn_once(f"failed messages cannot be moved to {name!r}: {count.reason}")
-        settings = arguments if declared else await session.dialect.read_settings(name, {})
+        settings = arguments if declared else await read_settings(session.pool, name, {})
         if settings is None or DELIVERY_LIMIT in settings:
             return
         if await session.dialect.is_quorum_by_default(name, settings):
@@ -202,7 +202,7 @@ class HandlerQueues:
         try:
             if await ensure_queue(session.pool, name, reliable):
                 return name
-            existing = await session.dialect.read_settings(name, expiry)
+            existing = await read_settings(session.pool, name, expiry)
             if existing == expiry:  # a classic queue, whose messages still expire
                 replacement = retry_queue(self.handler.queue, delay, quorum=True)
                 await ensure_queue(session.pool, replacement, reliable)
@@ -225,7 +225,7 @@ async def _settings_of(session: Session, queue: Queue) -> dict[str, Any] | None:
         return given
     with suppress(ChannelException):  # the broker has not compared this definition
         await session.pool.declare(queue.name, passive=True)
-        if (actual := await session.dialect.read_settings(queue.name, given)) is not None:
+        if (actual := await read_settings(session.pool, queue.name, given)) is not None:
             return actual
     return given or None
 

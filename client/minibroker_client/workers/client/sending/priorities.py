@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ....exceptions import ChannelException, NotFound, NotSupported
+from ....lifecycle.declarations import QUEUE_TYPE, read_settings
 from ....queue import Queue
-from ...dialects.declarations import QUEUE_TYPE
 from ..requests import RequestSession
 
 
@@ -24,7 +24,7 @@ async def check_priorities(session: RequestSession, queue: str, definition: Queu
         raise
     except ChannelException:  # the user may only publish, or the queue is exclusive
         return
-    settings = await dialect.read_settings(queue, given)
+    settings = await read_settings(session.pool, queue, given)
     if settings is None or _has_priorities(settings):
         return
     if not await dialect.is_quorum_by_default(queue, settings):
