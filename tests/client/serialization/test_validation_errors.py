@@ -7,8 +7,9 @@ from uuid import UUID
 
 import pytest
 
+from minibroker_client.dead_lettering.description import error_chain
 from minibroker_client.exceptions import DecodeError
-from minibroker_client.workers.handlers.failures import Failure, error_chain
+from minibroker_client.workers.handlers.failures import Failure
 from minibroker_client.workers.messages.models import Model
 
 msgspec = pytest.importorskip("msgspec")

@@ -9,10 +9,10 @@ from typing import Any, TypedDict
 from minibroker.jobs.requests import UNIQUE_SCOPES, Unique
 from minibroker.wire.properties import CONDITION
 
+from ...dead_lettering.headers import application_headers
 from ...message import copied
 from ...queue import Queue
 from ..dialects.delay_stages import parse_delay
-from ..messages.headers import application_headers
 from ..messages.outgoing import OutgoingJob
 
 

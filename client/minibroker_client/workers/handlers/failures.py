@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import threading
 import traceback
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 
 from minibroker.common.signals import raised_by_signal_handler
 
+from ...dead_lettering.description import Description, describe, error_chain
 from ...exceptions import DoNotRetry, SendManyError, SerializationError
-from ..messages.models import drop_private_cause
 
 type ErrorClasses = tuple[type[BaseException], ...]
-MAX_TEXT_LENGTH, MAX_TRACE_LENGTH = 1000, 4000
-"""Limits in characters, because all headers together must fit into one frame."""
 SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 STOP_LAG = 3.0
 """Seconds that an application may take to stop its worker after a signal, or a client's `close`."""
@@ -42,53 +39,33 @@ class ErrorRules:
 
     def describe(self, error: BaseException) -> Failure:
         """Apply the rules to an exception, and remove the causes that must not be logged."""
-        for each in error_chain(error):
-            drop_private_cause(each)
-        kind, text = type(error), ""
-        with suppress(BaseException):  # the application's `__str__` has a bug
-            text = _encodable(str(error)[:MAX_TEXT_LENGTH])
+        plain, kind = describe(error), type(error)
         names = [each.__name__ for each in kind.__mro__[:-1] if isinstance(error, self.expected)]
         lags = [lag for each in error_chain(error) if (lag := _stop_lag_of(each)) is not None]
         cause = error.__cause__ if isinstance(error, SendManyError) else error
-        try:
-            trace, original = traceback.format_exception(error), error
-        except Exception:  # noqa: BLE001 -- a `__getattr__` has a bug, on which loggers fail too
-            trace = [*traceback.format_tb(error.__traceback__), f"{kind.__name__}: {text}\n"]
-            original = None
         return Failure(
-            kind.__module__, kind.__name__, text, "".join(trace),
-            isinstance(cause, DoNotRetry | SerializationError), names,
-            max(lags, default=None), original,
+            plain.module, plain.name, plain.text, plain.full_trace, plain.original,
+            isinstance(cause, DoNotRetry | SerializationError), names, max(lags, default=None),
         )  # fmt: skip
 
 
 @dataclass(slots=True)
-class Failure:
+class Failure(Description):
     """The description of an exception, which is made in the process that raised it.
 
     Many exceptions fail or change when they are unpickled, so a child sends only the description.
     """
 
-    module: str
-    name: str
-    text: str
-    full_trace: str
     is_permanent: bool
     expected_as: list[str]
     """If the handler has declared the exception, the names of its class and its base classes."""
     stop_lag: float | None
     """If the exception is typical of a stop, the seconds by which it can precede that stop."""
-    original: BaseException | None
 
     @staticmethod
     def of(error: BaseException) -> Failure:
         """Describe an error of the worker itself, to which no handler's rules apply."""
         return ErrorRules().describe(error)
-
-    @property
-    def trace(self) -> str:
-        """The end of the traceback."""
-        return _encodable(self.full_trace[-MAX_TRACE_LENGTH:])
 
     @property
     def for_logging(self) -> BaseException:
@@ -129,20 +106,3 @@ def _stop_lag_of(error: BaseException) -> float | None:
     if isinstance(status := fields.get("returncode"), int):  # as in `CalledProcessError`
         return STOP_LAG_BY_STATUS.get(status)
     return fields.get("_stop_lag")
-
-
-def error_chain(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an exception, its causes and contexts, and the members of exception groups."""
-    pending = [error]
-    seen: set[int] = set()
-    while pending:
-        if (each := pending.pop()) is not None and id(each) not in seen:
-            seen.add(id(each))
-            yield each
-            pending += (each.__cause__, each.__context__)
-            pending += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-
-
-def _encodable(text: str) -> str:
-    """Escape lone surrogates, which UTF-8 cannot encode."""
-    return text.encode(errors="backslashreplace").decode()

@@ -27,9 +27,9 @@ from minibroker.common.publish_roles import COPY
 from minibroker.jobs.headers import CRASH_COUNT, RETRACTION, SHARED_RUN
 from minibroker.jobs.names import crash_queue
 
+from ...dead_lettering.headers import application_headers
 from ...transport.steps import TRANSPORT_ERRORS
 from ..common import HOLD_FRACTION
-from ..messages.headers import application_headers
 from .job import Job, requeue
 from .policy import Action, Crashed
 

@@ -16,14 +16,8 @@ from minibroker.common.publish_roles import COPY
 from minibroker.jobs.conditions import OUTCOME, OUTPUT
 from minibroker.jobs.features import MAX_JOB_DELAY
 from minibroker.jobs.headers import (
-    ATTEMPTS,
     EARLIER_DELIVERIES,
     EXCEPTION_CLASSES,
-    EXCEPTION_MESSAGE,
-    EXCEPTION_TRACEBACK,
-    EXCEPTION_TYPE,
-    ORIGINAL_EXCHANGE,
-    ORIGINAL_KEY,
     ORIGINAL_QUEUE,
     POSTPONED_UNTIL,
     RETRY_COUNT,
@@ -33,38 +27,28 @@ from minibroker.jobs.names import REPLY_QUEUE_PREFIX, SCHEDULE_ID
 from minibroker.wire.properties import CONDITION
 
 from ...aio.async_message import IncomingMessage
+from ...dead_lettering.copies import REJECTIONS, Copies
+from ...dead_lettering.headers import (
+    SINGLE_USE_HEADERS,
+    application_headers,
+    headers_without,
+)
 from ...exceptions import (
-    ChannelException,
     DoNotRetry,
     MessageNacked,
     MessageReturned,
-    SerializationError,
 )
 from ...lifecycle import trace_hooks
 from ...serialization import registry
 from ...settings.sqs_arguments import DELAY_HEADER
 from ..common import POLL_INTERVAL, RETRY_INTERVAL, logger
 from ..handlers.failures import Failure
-from ..messages.headers import (
-    DROPPED_HEADERS,
-    SINGLE_USE_HEADERS,
-    application_headers,
-    headers_without,
-    without,
-)
 from ..messages.models import to_plain
 from ..messages.outgoing import JobMessage, OutgoingJob
 from .job import Job
 
 FULL_QUEUE_DELAY = 1000
 """The delay in milliseconds for a copy that its full queue has rejected."""
-
-DROPPED_PROPERTIES = frozenset({
-    "expiration",  # it would shorten the delay, or remove the dead letter
-    "user_id",  # the broker accepts only the publisher's own name
-})  # fmt: skip
-REJECTIONS = (ChannelException, MessageNacked, SerializationError, ValueError, TypeError)
-"""The errors of a publish that are caused by the message or its queue, not by the connection."""
 
 
 class Outcome:
@@ -74,14 +58,9 @@ class Outcome:
         self._job, self._session, self._queues = job, job.session, job.queues
         self._handler, self._attempt = job.handler, job.history.attempt
         # The handler may have changed the headers, properties or body of its own message object.
-        self._message = message = IncomingMessage(job.delivery, job.message.channel)  # type: ignore[arg-type]  # never settled
-        # A handler may have copied these headers from a message of another queue.
-        own = message.headers if message.headers.get(ORIGINAL_QUEUE) == self._handler.queue else {}
-        self._origin = {
-            ORIGINAL_QUEUE: self._handler.queue,
-            ORIGINAL_EXCHANGE: own.get(ORIGINAL_EXCHANGE, message.exchange),
-            ORIGINAL_KEY: own.get(ORIGINAL_KEY, message.routing_key),
-        }
+        self._message = IncomingMessage(job.delivery, job.message.channel)  # type: ignore[arg-type]  # never settled
+        self._copies = Copies(job.delivery.message, job.handler.queue, job.session.shell.is_backend)
+        self._origin = self._copies.origin
 
     async def succeed(self, result: Any) -> None:
         """Send the reply and store the result, or dead-letter the job if either is rejected."""
@@ -138,9 +117,7 @@ class Outcome:
         handler, attempt = self._handler, self._attempt
         delay = handler.delay_after(attempt)
         try:
-            await self._return_after(
-                delay, self._origin | _summary(failure) | {RETRY_COUNT: attempt}
-            )
+            await self._return_after(delay, self._origin | failure.summary | {RETRY_COUNT: attempt})
         except REJECTIONS as rejection:
             if _is_temporary(rejection):
                 raise
@@ -169,7 +146,7 @@ class Outcome:
             headers = {POSTPONED_UNTIL: eta} if delay <= MAX_JOB_DELAY else {}
             if (message.exchange, message.routing_key) != ("", job.handler.queue):
                 headers |= self._origin
-            properties = self._properties(headers | self._condition(is_final=False))
+            properties = self._copies.properties(headers | self._condition(is_final=False))
             copy = JobMessage(job.delivery.message.body, properties, "", None, 0)
             delay, priority = min(max(delay, 0), MAX_JOB_DELAY), message.priority or 0
             outgoing = OutgoingJob(job.handler.queue, delay=delay, priority=priority)
@@ -188,8 +165,9 @@ class Outcome:
             queue = await self._queues.delay_queue(session, delay, self._message.priority or 0)
         elif delay:
             headers = headers | {DELAY_HEADER: delay / 1000}
+        condition = self._condition(is_final=False)
         try:
-            await self._copy(queue, headers | self._condition(is_final=False), **properties)
+            await self._copy(queue, self._copies.properties(headers | condition, **properties))
             self._job.is_replaced = True
         except MessageNacked:
             if delay:
@@ -203,22 +181,16 @@ class Outcome:
             "attempt %d failed for %s, moving it to %r", attempt, str(self._job), queue,
             exc_info=failure.for_logging,
         )  # fmt: skip
-        details = {
-            ATTEMPTS: attempt,
-            EXCEPTION_TRACEBACK: failure.trace,
-            "x-death": [self._death()],
-        }
-        condition, final_id = self._condition(is_final=True), self._final_id()
-        try:
-            headers = self._origin | _summary(failure) | details | condition
-            await self._copy(queue, headers, message_id=final_id)
-        except REJECTIONS:  # the new headers may have made the message too large
-            await self._copy(queue, condition, message_id=final_id)
+        await self._copies.dead_letter(
+            partial(self._copy, queue), failure, attempt, self._condition(is_final=True),
+            message_id=self._final_id(),
+        )  # fmt: skip
         await self.reply_with(failure)
 
     async def reply_with(self, failure: Failure) -> None:
         """Send an error to the message's caller, if there is one and its queue accepts it."""
-        body, headers = {"type": failure.name, "message": failure.text}, _summary(failure)
+        body = {"type": failure.name, "message": failure.text}
+        headers: dict[str, Any] = failure.summary
         if failure.expected_as:
             headers[EXCEPTION_CLASSES] = failure.expected_as
         with suppress(*REJECTIONS):
@@ -238,17 +210,6 @@ class Outcome:
         job = self._job
         due = job.headers[SCHEDULE_DUE] if job.is_scheduled else None
         return f"{SCHEDULE_ID}@{due}" if due else self._message.message_id
-
-    def _death(self) -> dict[str, Any]:
-        """Build the `x-death` entry from which `minibroker requeue` reads the message's origin."""
-        return {
-            "count": 1,
-            "reason": "rejected",
-            "queue": self._handler.queue,
-            "time": datetime.now(UTC).replace(microsecond=0),
-            "exchange": self._origin[ORIGINAL_EXCHANGE],
-            "routing-keys": [self._origin[ORIGINAL_KEY]],
-        }
 
     async def _reply(self, body: Any, **options: Any) -> None:
         request = self._message
@@ -270,23 +231,10 @@ class Outcome:
             # The reply queue's node is down, and its `JobClient` sends the request again.
             logger.warning("the reply to %s was rejected", str(self._job))
 
-    async def _copy(self, queue: str, headers: dict[str, Any], **kept: Any) -> None:
-        """Publish the message to a queue as it was received, but with additional headers."""
-        properties, body = self._properties(headers, **kept), self._job.delivery.message.body
+    async def _copy(self, queue: str, properties: dict[str, Any]) -> None:
+        """Publish the body to a queue as it was received."""
         with self._job.handling(COPY):
-            await self._publish(queue, body, properties)
-
-    def _properties(self, headers: dict[str, Any], **kept: Any) -> dict[str, Any]:
-        """Return the properties of a copy."""
-        message = self._message
-        properties = without(message.properties, DROPPED_PROPERTIES) | {
-            "content_type": message.content_type,
-            "content_encoding": message.content_encoding,
-            "headers": headers_without(message.headers, DROPPED_HEADERS) | headers,
-            "delivery_mode": 2,
-            **kept,
-        }
-        return self._session.dialect.encodable(properties)
+            await self._publish(queue, self._job.delivery.message.body, properties)
 
     async def _publish(self, queue: str, body: bytes, properties: dict[str, Any]) -> None:
         async def publish() -> None:
@@ -331,7 +279,3 @@ def _remaining_ttl(message: IncomingMessage) -> dict[str, Any]:
     now = int(time.time())
     age = now - (timegm(sent.utctimetuple()) if isinstance(sent, datetime) else sent)
     return {"expiration": str(max(int(ttl) - 1000 * max(age, 0), 0)), "timestamp": now}
-
-
-def _summary(failure: Failure) -> dict[str, Any]:
-    return {EXCEPTION_TYPE: failure.name, EXCEPTION_MESSAGE: failure.text}

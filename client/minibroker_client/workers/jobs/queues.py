@@ -9,7 +9,8 @@ from typing import Any
 
 from minibroker.jobs.names import dead_queue, result_queue, retry_queue
 
-from ...exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
+from ...dead_lettering.copies import dead_queue_arguments, declare_dead_queue
+from ...exceptions import AccessRefused, ChannelException, PreconditionFailed
 from ...lifecycle.declarations import (
     CLASSIC,
     DELIVERY_LIMIT,
@@ -142,11 +143,9 @@ class HandlerQueues:
         ):
             settings, is_quorum = settings | QUORUM, True
         self._settings, known, rules = settings, settings or {}, self.rules
-        if is_quorum:
-            unlimited = NO_DELIVERY_LIMIT if dialect.default_delivery_limit else {}
-            self._dead_letter_arguments = QUORUM | unlimited
-        elif known.get(QUEUE_TYPE) == "classic":  # the default type may be quorum
-            self._dead_letter_arguments = CLASSIC
+        self._dead_letter_arguments = dead_queue_arguments(
+            is_quorum, known, bool(dialect.default_delivery_limit)
+        )
         rules.delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
         rules.lowest_delivery_limit = dialect.lowest_delivery_limit(name, known)
         rules.is_ordered = bool(known.get("x-single-active-consumer"))
@@ -158,11 +157,7 @@ class HandlerQueues:
 
     async def _declare_dead_letter_queue(self, session: Session) -> None:
         name, arguments = self.dead_letters, self._dead_letter_arguments
-        try:
-            declared = await ensure_queue(session.pool, name, arguments)
-        except NotSupported:  # the backend does not count deliveries
-            await ensure_queue(session.pool, name, QUORUM)
-            return
+        declared = await declare_dead_queue(session.pool, name, arguments)
         count = declared and declared.message_count
         if isinstance(count, UnknownCount) and count.is_missing:
             self.warn_once(f"failed messages cannot be moved to {name!r}: {count.reason}")

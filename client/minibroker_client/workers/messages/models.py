@@ -32,12 +32,6 @@ class Model:
         return model_of, (self.body_type,)
 
 
-def drop_private_cause(error: BaseException) -> None:
-    """Remove a validator's error, which has a body's values that logs and dead letters omit."""
-    if vars(error).get("_has_private_cause"):
-        error.__cause__ = error.__context__ = None
-
-
 def model_of(body_type: Any) -> Model | None:
     """Return the validator for a type, or `None` if no type is given.
 

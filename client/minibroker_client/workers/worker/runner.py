@@ -13,6 +13,7 @@ from typing import Protocol
 from minibroker.common.publish_roles import COPY
 from minibroker.jobs.headers import EARLIER_DELIVERIES, ORIGINAL_QUEUE, SCHEDULE_DUE
 
+from ...dead_lettering.copies import REJECTIONS
 from ...exceptions import AccessRefused, DoNotRetry, LeaseLost, MessageNacked, WorkerCrashed
 from ...lifecycle import trace_hooks
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
@@ -25,7 +26,7 @@ from ..handlers.handler import Handler
 from ..jobs.batches import Batch
 from ..jobs.crashes import CrashRecords
 from ..jobs.job import Job, requeue
-from ..jobs.outcomes import REJECTIONS, Outcome, awaits_eta
+from ..jobs.outcomes import Outcome, awaits_eta
 from ..jobs.policy import Action, Failed, Redelivered, Released
 from ..jobs.tracking import Tracking
 from ..sessions.session import Session, Sessions

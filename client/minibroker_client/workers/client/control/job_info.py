@@ -12,10 +12,10 @@ from minibroker.jobs.headers import Failures, read_progress
 from minibroker.jobs.requests import JobState
 from minibroker.wire.job_pages import ListedJob
 
+from ....dead_lettering.headers import application_headers
 from ....exceptions import SerializationError
 from ....message import ReceivedMessage
 from ...messages.bodies import decode
-from ...messages.headers import application_headers
 
 
 class JobInfo:

@@ -20,7 +20,7 @@ from minibroker.jobs.headers import (
 )
 from minibroker.wire.properties import CONDITION
 
-from ...settings.message_groups import DEDUPLICATION_HEADER
+from ..settings.message_groups import DEDUPLICATION_HEADER
 
 SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues
