@@ -32,9 +32,10 @@ from .blocking.queue_waiter import QueueWaiter
 from .blocking.transactions import Transactions
 from .exceptions import NotImplementedByBroker
 from .lifecycle.channel import ChannelState
-from .lifecycle.consumers import CancelCallback
+from .lifecycle.consumers import CancelCallback, StartedConsumer
 from .lifecycle.declarations import is_durable
 from .lifecycle.deliveries import DeliveryBuffer
+from .lifecycle.slow_start import SlowStart
 from .lifecycle.unavailable import as_unavailable
 from .message import Message, ReceivedMessage, SettledMessage
 from .resource import Resource
@@ -248,7 +249,7 @@ class Channel:
     def _on_queue_gone(self, consumer_tag: str) -> None:
         self._client.declared_entities.clear()
 
-    def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
+    def _on_consumers_ended(self, ended: dict[str, StartedConsumer], error: Exception) -> None:
         """Do nothing: in the blocking client, consumers restart with their channel."""
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
@@ -605,7 +606,6 @@ class Channel:
         for buffer in list(self._buffers.values()):
             buffer.discard_unacked()
 
-    @uninterruptible_if_embedded
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
         self,
         queue: str,
@@ -634,11 +634,21 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
+        return self._consume(queue, callback, tag, no_ack, exclusive, arguments, on_cancel, None)
+
+    @uninterruptible_if_embedded
+    def _consume(  # noqa: PLR0913 -- as consume
+        self, queue: str, callback: Callable[[Delivery], None], tag: str, no_ack: bool,
+        exclusive: bool, arguments: Arguments, on_cancel: CancelCallback | None,
+        slow_start: SlowStart | None,
+    ) -> str:  # fmt: skip
         if self._directory_id and not no_ack:
             callback = partial(self._run_as_job, callback)
         consumer = self._lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
+        if slow_start is not None:
+            consumer.start_slowly(slow_start)
         with self._lifecycle.excluding_recovery():
-            tag = cast("str", consumer.start(self._usable_transport, tag))
+            tag = self._lifecycle.start_consumer(self._usable_transport, consumer, tag)
             self._lifecycle.consumers.add(tag, consumer, on_cancel)
         return tag
 
@@ -977,19 +987,39 @@ class Channel:
 
         Raises:
             NotImplementedError: `no_local` is true. RabbitMQ would ignore it.
+            PrefetchRequired: A quorum queue cannot be consumed safely without a prefetch limit.
         """
         if no_local:
             raise NotImplementedError("no_local=True is not supported here or by RabbitMQ")
-        build = SettledMessage if no_ack else ReceivedMessage
+        slow_start = None if no_ack else self._lifecycle.plan_slow_start(queue)
+        build = self._message_builder(no_ack, slow_start)
 
         def deliver(delivery: Delivery) -> None:
             if callback is not None:
                 callback(build(delivery, self))
 
-        return self.consume(
-            queue, deliver, tag=consumer_tag, no_ack=no_ack, exclusive=exclusive,
-            arguments=arguments, on_cancel=on_cancel,
-        )  # fmt: skip
+        return self._consume(
+            queue, deliver, consumer_tag, no_ack, exclusive, arguments, on_cancel, slow_start
+        )
+
+    def _message_builder(
+        self, no_ack: bool, slow_start: SlowStart | None
+    ) -> Callable[..., ReceivedMessage]:
+        """Return the function that builds a consumer's message, just before its callback runs."""
+        if slow_start is None:
+            return SettledMessage if no_ack else ReceivedMessage
+
+        def build(delivery: Delivery, channel: Channel, accept: Any = None) -> ReceivedMessage:
+            message = ReceivedMessage(delivery, channel, accept)
+            if not slow_start.is_over:
+                self._before_slow_callback(slow_start, message)
+            return message
+
+        return build
+
+    @uninterruptible_if_embedded
+    def _before_slow_callback(self, slow_start: SlowStart, message: ReceivedMessage) -> None:
+        self._lifecycle.before_slow_callback(slow_start, message._delivery, message)
 
     def basic_cancel(self, consumer_tag: str, nowait: bool = False) -> None:
         """Cancel a consumer. This is `cancel` with py-amqp's signature.

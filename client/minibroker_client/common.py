@@ -210,8 +210,7 @@ def _pull(
     received: dict[int | None, tuple[Any, Queue]] = {}
 
     def keep(body: Any, message: Any) -> None:
-        assert puller.source is not None
-        received[message.delivery_tag] = body, puller.source
+        received[message.delivery_tag] = body, consumer._pulled_from
         consumer._buffer.append(message)
 
     def is_auto_ack(queue: Queue) -> bool:

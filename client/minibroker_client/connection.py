@@ -386,8 +386,10 @@ class Connection:
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
         try:
-            if transport is None or lifecycle.has_interrupted_consumers:
+            while transport is None or lifecycle.has_interrupted_consumers:
                 transport = self._engine.prepare_to_drain(lifecycle, timeout)
+                if self._engine.continue_slow_starts(lifecycle, timeout):
+                    return
             transport.drain(timeout)
         except self._engine.temporary_errors as error:
             engine = self._engine

@@ -23,6 +23,7 @@ from .lifecycle.prefetching import (
     should_ack_on_read,
     without_consumer_timeout,
 )
+from .lifecycle.slow_start import SlowStart
 from .message import Message, ReceivedMessage, SettledMessage
 from .queue import Queue
 from .serialization import prepare_accept_content, registry
@@ -56,6 +57,7 @@ class Consumer:
         callbacks: Functions called in order with `(body, message)` for each message. `body` is the
             decoded payload.
         on_decode_error: Called with `(message, error)` if a message cannot be decoded. Without it,
+            the message is moved to `QUEUE.dead` or to its queue's dead-letter exchange, and then
             `drain_events` raises the error.
         on_message: Called with each undecoded message, instead of `callbacks`.
         accept: The content types or serializer names to decode. Any other content causes
@@ -95,6 +97,8 @@ class Consumer:
     _tags = count(1)  # Shared by all instances, so that tags are unique on a shared channel.
     _ends_quietly = False
     """Whether a `SimpleQueue` owns the consumer, and restarts it if the broker cancels it."""
+    _pulled_from: Queue
+    """The queue of the message that a `Puller` is passing to the callbacks."""
     _is_pulled = False
     """Whether a pull-style API has started the consumer, whose callback only buffers messages."""
 
@@ -115,7 +119,7 @@ class Consumer:
         self._channel: Channel | None = None
         self._active: dict[str, tuple[str, bool]] = {}
         self._buffer: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
-        """The messages that a pull-style API has not read yet, and those that failed to decode."""
+        """The messages that a pull-style API has not read, and unacked undecodable ones."""
         self._ack_on_read_tags: set[str] = set()
         """The tags of consumers that emulate auto-ack by acking each message when it is read."""
         self._positions: dict[str, StreamPosition] = {}
@@ -234,6 +238,9 @@ class Consumer:
 
         Args:
             no_ack: Use auto-ack mode. Defaults to the consumer's setting, then to each queue's.
+
+        Raises:
+            PrefetchRequired: A quorum queue cannot be consumed safely without a prefetch limit.
         """
         self._is_pulled = False
         no_ack = self.no_ack if no_ack is None else no_ack
@@ -243,19 +250,17 @@ class Consumer:
 
     @uninterruptible_if_embedded
     def _consume(self, queue: Queue, no_ack: bool, arguments: Arguments = None) -> str:
-        receive = self._receiver(no_ack)
+        channel, slow_start = self.channel, None
+        if not (no_ack or self._is_pulled):
+            slow_start = channel._lifecycle.plan_slow_start(queue.name, queue._arguments())
+        receive = self._receiver(no_ack, queue, slow_start)
         if trace_hooks.tracer is not None and not self._is_pulled:
             receive = trace_hooks.tracer.trace_receiver(receive, self.channel)
         arguments = arguments or queue.consumer_arguments
         if (earlier := self._resume_at.get(queue.name)) is not None:
             arguments = earlier.hand_over(arguments)
-        tag = self.channel.consume(
-            queue.name,
-            receive,
-            tag=f"{self.tag_prefix or 'ctag'}{next(self._tags)}",
-            no_ack=no_ack,
-            arguments=arguments,
-        )
+        tag = f"{self.tag_prefix or 'ctag'}{next(self._tags)}"
+        tag = channel._consume(queue.name, receive, tag, no_ack, False, arguments, None, slow_start)
         self._resume_at.pop(queue.name, None)
         if (started := self.channel._consumers.get(tag)) and started.position:
             self._positions[queue.name] = started.position
@@ -300,10 +305,15 @@ class Consumer:
             trace_hooks.tracer.on_received(message)
         return message
 
-    def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
-        """Build the callback that the transport calls with each delivery."""
+    def _receiver(
+        self, no_ack: bool, queue: Queue | None = None, slow_start: SlowStart | None = None
+    ) -> Callable[[Delivery], None]:
+        """Build the callback that the transport calls with each delivery from a queue.
+
+        Without `queue`, the caller sets `_pulled_from` before each call.
+        """
         channel = self.channel
-        build = SettledMessage if no_ack else ReceivedMessage
+        build = channel._message_builder(no_ack, slow_start)
         # Fast path: cache the content type and encoding of the last accepted message, the `accept`
         # set and registry version that allowed it, and its decoder.
         content_type: str | None = None
@@ -341,6 +351,7 @@ class Consumer:
                         message._reraise_error()
                 except Exception as error:  # noqa: BLE001 -- reported or re-raised below
                     reraise_interrupt()
+                    message._queue = (queue or self._pulled_from).name
                     self._handle_decode_error(message, error)
                     return
                 if on_message is None:
@@ -356,8 +367,11 @@ class Consumer:
         if self.on_decode_error is not None:
             self.on_decode_error(message, error)
             return
-        if not message.acknowledged:
-            self._buffer.hold(message._delivery)
+        try:
+            settle_undecodable(message, error)
+        finally:
+            if not message.acknowledged:  # cancelling the consumer requeues it
+                self._buffer.hold(message._delivery)
         raise error
 
     def receive(self, body: Any, message: Message) -> None:
@@ -507,6 +521,21 @@ class Consumer:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}: {self.queues}>"
+
+
+def settle_undecodable(message: Message, error: Exception) -> None:
+    """Move a consumer's undecodable message to `QUEUE.dead`, or reject it, unless it is settled.
+
+    Raises:
+        MessageNotKept: The message could not be moved, and is still unacked.
+    """
+    if message.acknowledged:
+        return
+    if isinstance(message, ReceivedMessage) and message._queue and message.channel is not None:
+        lifecycle = message.channel._lifecycle
+        lifecycle.engine.keeper.settle(lifecycle, message, message._delivery, message._queue, error)
+    else:  # the application has called a hook itself
+        message.reject()
 
 
 def _by_name(queues: Iterable[Queue]) -> dict[str | int, Queue]:

@@ -22,7 +22,7 @@ from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
-from .transport.base import Delivery, PropertyValues, PublishedMessage, Returned
+from .transport.base import Delivery, PropertyValues, PublishedMessage, Returned, own_tag
 from .transport.property_records import remember_reply_queue, reply_queues
 
 if TYPE_CHECKING:
@@ -386,6 +386,8 @@ class ReceivedMessage(Message):
     content_type: Any = Lazy[Any]("_fill_content_type")
     _left: int | None = None
     """The number of ready messages left in the queue. Set only on messages fetched with `get`."""
+    _queue = ""
+    """The queue of a blocking consumer's message, if it could not be decoded."""
     _traced_queue: str | None = None
     """The queue of the message's `receive` span, or "" if unknown. `None` until it has one."""
 
@@ -465,7 +467,7 @@ class ReceivedMessage(Message):
         if self._left is not None:
             info["message_count"] = self._left
         else:  # `SimpleQueue.get` has no consumer when it fetches a ready message
-            info["consumer_tag"] = "" if consumer is None else consumer.tag
+            info["consumer_tag"] = "" if consumer is None else own_tag(consumer.tag)
         if lease := getattr(delivery, "lease", None):  # a backend's driver may add entries
             info.update(getattr(lease.token, "delivery_info", None) or ())
         self.delivery_info = info

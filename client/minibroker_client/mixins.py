@@ -16,7 +16,7 @@ from minibroker.common.signals import reraise_interrupt
 from .channel import Channel
 from .common import ignore_errors
 from .connection import Connection
-from .consumer import Consumer
+from .consumer import Consumer, settle_undecodable
 from .exceptions import ConnectionLost, ConsumerCancelled, MiniBrokerClientError, OperationalError
 from .message import Message
 from .producer import Producer
@@ -98,21 +98,23 @@ class ConsumerMixin:
         """Run before each wait for an event. Does nothing by default."""
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        """Handle a message that cannot be decoded. By default, log it and reject it.
+        """Handle a message that cannot be decoded. By default, log the error and keep the message.
 
-        The broker then dead-letters the message, or drops it if the queue has no dead-letter
-        exchange.
+        It is moved to `QUEUE.dead`. It is rejected instead if its queue has a dead-letter exchange,
+        is temporary, or was not declared on this connection.
 
         Args:
             message: The undecodable message.
             exc: The decoding error.
+
+        Raises:
+            MessageNotKept: The message could not be moved. This error ends `run`.
         """
         logger.error(
-            "Can't decode message body: %r (type:%r encoding:%r raw:%r)",
-            exc, message.content_type, message.content_encoding, message.body,
+            "Can't decode message body: %s (type:%r encoding:%r)",
+            exc, message.content_type, message.content_encoding,
         )  # fmt: skip
-        if not message.acknowledged:
-            message.reject()
+        settle_undecodable(message, exc)
 
     def on_connection_error(self, exc: BaseException, interval: float) -> None:
         """Handle a failed connection attempt. By default, log a warning.

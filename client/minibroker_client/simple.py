@@ -127,6 +127,9 @@ class SimpleBase:
         Raises:
             queue.Empty: No message arrived in time, or the broker is not responding.
             NotFound: The queue was deleted, before or during the wait.
+            DecodeError: The next message was undecodable, and is now in a dead-letter queue.
+            PrefetchRequired: The reader is a single active consumer that holds an unsettled
+                message, and its queue is not known to be a classic queue.
         """
         if not block:
             return self.get_nowait()

@@ -170,6 +170,7 @@ class Watcher:
         try:
             if self._lifecycle.has_interrupted_consumers and not source.transport.closed:
                 self._connection._engine.prepare_to_drain(self._lifecycle)
+                self._connection._engine.continue_slow_starts(self._lifecycle, None)
             if not source.pending():
                 return False
             source.transport.drain(0)

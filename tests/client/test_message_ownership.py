@@ -197,6 +197,7 @@ def a_message_cannot_be_decoded(connection: Connection, handled: list[int]) -> N
     consumer = connection.Consumer(JOBS, callbacks=[acking(handled)], accept=["msgpack"])
     with pytest.raises(ContentDisallowed), consumer:
         connection.drain_events(timeout=5)
+    handled.append(connection.default_channel.get("jobs.dead", no_ack=True).payload)
 
 
 @scenario
@@ -367,10 +368,10 @@ def test_messages_settled_with_multiple_are_not_requeued(
     channel = connection.channel()
     if how == "undone":
         channel.tx_select()
-    with connection.Consumer(JOBS, channel, callbacks=[], accept=["msgpack"], prefetch_count=2):
-        for _ in range(2):
-            with pytest.raises(ContentDisallowed):
-                connection.drain_events(timeout=5)
+    channel.qos(2)
+    with connection.SimpleQueue(JOBS, channel=channel) as jobs:
+        jobs.get(timeout=5)
+        connection.drain_events(timeout=5)
         if how == "recover":
             channel.recover()
         else:
@@ -378,6 +379,7 @@ def test_messages_settled_with_multiple_are_not_requeued(
         if how == "undone":
             channel.tx_rollback()
     if how == "undone":
+        channel.reject(1, requeue=True)
         channel.tx_commit()
     assert sorted(take_remaining(url)) == (ALL[2:] if how == "ack" else ALL)
     assert not channel.closed
@@ -405,7 +407,10 @@ def test_a_quorum_queue_counts_at_most_one_delivery_and_keeps_the_order(
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
     fill(connection, queue)
-    with suppress(ApplicationError), connection.Consumer(queue, callbacks=[acking([])]):
+    with (
+        suppress(ApplicationError),
+        connection.Consumer(queue, callbacks=[acking([])], prefetch_count=10),
+    ):
         raise ApplicationError
     found = queue(connection.channel())
     messages = [found.get() for _ in ALL]

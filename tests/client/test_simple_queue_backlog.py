@@ -138,7 +138,7 @@ def test_prefetch_limit_enables_prefetching(worker: Connection, other: SimpleQue
 
 
 @pytest.mark.parametrize("no_ack", [False, True])
-def test_undecodable_message_raises_once_and_is_requeued_on_close(
+def test_undecodable_message_raises_once_and_is_kept(
     worker: Connection, other: SimpleQueue, no_ack: bool
 ) -> None:
     other.put([0], serializer="pickle")
@@ -148,7 +148,7 @@ def test_undecodable_message_raises_once_and_is_requeued_on_close(
         for _ in range(2):
             with pytest.raises(queue.Empty):
                 queue.get(timeout=0.001)
-    assert queue.qsize() == 1
+    assert (queue.qsize(), worker.SimpleQueue("jobs.dead").qsize()) == (0, 1)
 
 
 @pytest.mark.parametrize(

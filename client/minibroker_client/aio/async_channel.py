@@ -28,16 +28,11 @@ from ..exceptions import (
 from ..exchange import Exchange as ExchangeDefinition
 from ..lifecycle import trace_hooks
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
-from ..lifecycle.consumers import CancelCallback, needs_lasting_consumer
+from ..lifecycle.consumers import CancelCallback, StartedConsumer, needs_lasting_consumer
 from ..lifecycle.declarations import is_durable
-from ..lifecycle.missing_queues import (
-    await_missing_queues,
-    needs_node_check,
-    suspend_if_node_is_down,
-)
 from ..lifecycle.named_queues import declared_destination, requires_queue
 from ..lifecycle.pulling import has_limit
-from ..lifecycle.reconnect import Backoff
+from ..lifecycle.slow_start import MIN_BACKLOG, SlowStart, needs_slow_start
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..queue import Queue as QueueDefinition
@@ -60,9 +55,11 @@ from ..transport.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
-from .backlog import Backlog, ConsumerCallback
+from .backlog import Backlog
+from .callbacks import ConsumerCallback, SlowStartCallback
 from .publish_gate import Content, PublishGate
 from .publish_timeout import PublishTimeout
+from .resuming import Resumer
 from .shells import AsyncShell
 
 if TYPE_CHECKING:
@@ -82,9 +79,10 @@ class Channel:
     Use it in `async with` to close it. As in AMQP, an error closes the channel that caused it.
 
     If the connection uses `recover`, the channel is restored after a reconnect with its consumers,
-    prefetch limit and confirm mode, and calls wait until that is done. With `recover`, the next
-    call also reopens a channel that an error has closed, but without its consumers. A publish in
-    confirm mode also does so without `recover`, unless the channel had consumers.
+    prefetch limit and confirm mode, and calls wait until that is done. With `recover`, a
+    channel that an error has closed is also reopened, with its callback consumers. Its iterators
+    raise the error. A publish in confirm mode reopens it even without `recover`, unless the channel
+    had consumers.
 
     Args:
         connection: The connection that owns the channel.
@@ -117,8 +115,9 @@ class Channel:
         """Whether an error has ended consumers, which a publish must not hide by reopening."""
         self._for_one_publish = False
         """Whether the channel was opened for one publish, so that any error belongs to it."""
-        self._awaiting_queues: asyncio.Task[None] | None = None
-        self._checking_queues: set[asyncio.Task[None]] = set()
+        self._resumer = Resumer(self)
+        self._settled_through = 0
+        """The delivery tag up to which `multiple` or `recover` has settled all messages."""
         self._reopening: asyncio.Task[None] | None = None
         self._end_reason: Exception | None = None
         """The error that ended the consumers, if the channel or its connection has failed."""
@@ -167,7 +166,7 @@ class Channel:
         opened: ChannelIO | None = None
         listener = Listener(
             self._on_returned,
-            self._on_cancelled,
+            self._resumer.on_cancelled,
             closed=lambda error: lifecycle.fail(opened, error),
         )
         opened = await self._client.undoing.claim(source.channel(listener), _close)
@@ -198,41 +197,24 @@ class Channel:
         capabilities = get_transport(self._client._urls[0].transport).capabilities
         is_answered = lifecycle.confirming or lifecycle.transaction.enabled
         self._default_mandatory = is_answered and default_mandatory(capabilities)
-        is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
-        if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
-            backoff = Backoff(self._client._settings.background_retry)
-            polling = await_missing_queues(
-                lifecycle,
-                self._client._topology,
-                backoff,
-                asyncio.sleep,
-                lifecycle.consumers.notify_dropped,
-            )
-            self._awaiting_queues = self._client._loop.create_task(polling)
-
-    def _on_cancelled(self, tag: str) -> None:
-        """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
-        if needs_node_check(self._lifecycle, tag, self._client.recovers):
-            task = self._client._loop.create_task(self._check_cancelled(tag))
-            self._checking_queues.add(task)
-            task.add_done_callback(self._checking_queues.discard)
-        else:
-            self._lifecycle.consumers.on_cancelled(tag)
-
-    async def _check_cancelled(self, tag: str) -> None:
-        if not await suspend_if_node_is_down(self._lifecycle, tag, self._client._loop.time):
-            self._lifecycle.consumers.on_cancelled(tag)
+        self._resumer.await_missing_queues()
 
     def _on_queue_gone(self, consumer_tag: str) -> None:
         if not self._backlogs.get(consumer_tag):  # otherwise `cancel` can still requeue messages
             self._backlogs.pop(consumer_tag, None)
 
-    def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
-        for tag, callback in callbacks.items():
-            self._client._loop.call_soon(callback, tag)
-        self._has_lost_consumers |= bool(self._backlogs or self.iterators)
+    def _on_consumers_ended(self, ended: dict[str, StartedConsumer], error: Exception) -> None:
+        consumers = self._lifecycle.consumers
+        self._has_lost_consumers |= bool(ended or self.iterators)
         self._interrupt(error)
-        self._backlogs.clear()
+        for tag, consumer in ended.items():
+            self._backlogs.pop(tag, None)
+            if (on_cancel := consumers.cancel_callbacks.pop(tag, None)) is not None:
+                self._client._loop.call_soon(on_cancel, tag)
+            elif not self._lifecycle.closed:
+                self._client._lifecycle.on_channel_failed(consumer.queue, error)
+        if consumers.active:
+            self._resumer.reopen_soon(error)
 
     def _interrupt(self, error: Exception | None) -> None:
         """Discard prefetched messages after the transport channel has ended.
@@ -240,9 +222,7 @@ class Channel:
         With an `error`, the consumers will not be restored, and iterators raise the error.
         """
         self._end_reason = self._end_reason or error
-        if self._awaiting_queues is not None:
-            self._awaiting_queues.cancel()
-            self._awaiting_queues = None
+        self._resumer.stop()
         self._lifecycle.notice_loss()
         for backlog in self._backlogs.values():
             backlog.discard_unacked()
@@ -749,6 +729,13 @@ class Channel:
     ) -> str:
         """Start a consumer that passes each message to a callback in the event loop.
 
+        If the callback raises, the error goes to the loop's exception handler, and an unsettled
+        message is kept as by `IncomingMessage.process`.
+
+        With `recover`, the consumer resumes after a channel error, and without `on_cancel` also
+        after the broker has cancelled it. Any other end is reported to `on_cancel`, or else raised
+        by `Connection.wait_closed`.
+
         If this call is cancelled, no consumer remains and any delivered messages are requeued.
 
         Args:
@@ -759,7 +746,7 @@ class Channel:
             no_ack: Use auto-ack mode: the broker treats messages as acked once it delivers them.
             exclusive: Require this to be the queue's only consumer.
             arguments: Consumer arguments, such as `x-priority` or `x-stream-offset`.
-            on_cancel: Called with the consumer tag if the broker ends the consumer.
+            on_cancel: Called with the consumer tag if the consumer ends without `cancel`.
             limit: The maximum number of concurrent callback tasks. Without a prefetch limit, the
                 consumer also takes only that many messages. Messages that are still waiting for a
                 task when the consumer is cancelled are requeued.
@@ -769,26 +756,43 @@ class Channel:
 
         Raises:
             NotFound: The queue does not exist.
+            PrefetchRequired: A quorum queue cannot be consumed safely without a prefetch limit.
             TypeError: `callback` is not callable.
             ValueError: `limit` is less than 1.
         """
         if not callable(callback):
             raise TypeError(f"callback must be callable, got {callback!r}")
+        if limit is not None and limit < 1:
+            raise ValueError(f"limit must be at least 1, got {limit}")
         if trace_hooks.tracer is not None:
             callback = trace_hooks.tracer.trace_callback(callback)
-        backlog = self._new_backlog()
-        handler = ConsumerCallback(callback, limit, backlog)
-        declared = self._client._topology.queues.get(queue)
-        may_restart = not (no_ack or exclusive or needs_lasting_consumer(declared))
-        prefetch = min(limit or 0, MAX_PREFETCH) if may_restart else 0
-        is_limited = prefetch and not has_limit(self._lifecycle.prefetch)
+        prefetch, is_slow = await self._plan_prefetch(queue, no_ack, exclusive, limit)
+        handler: ConsumerCallback
+        if is_slow:
+            handler = slow = SlowStartCallback(self, callback)
+            callback, slow_start = slow.receive, slow.slow_start
+        else:
+            callback = handler = ConsumerCallback(self, callback, limit)
+            slow_start = None
         tag = await self._start_consumer(
-            queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog, prefetch
-        )
-        self._backlogs[tag] = backlog
-        if is_limited:
-            handler.prevent_stalls(partial(self._restart, tag))
+            queue, callback, tag, no_ack, exclusive, arguments, on_cancel, handler.backlog,
+            prefetch, slow_start, resumes=self._client._settings.recover,
+        )  # fmt: skip
+        self._backlogs[tag] = handler.backlog
+        handler.on_started(prefetch)
         return tag
+
+    async def _plan_prefetch(
+        self, queue: str, no_ack: bool, exclusive: bool, limit: int | None
+    ) -> tuple[int, bool]:
+        """Return the client's own prefetch limit for a callback, and whether it starts slowly."""
+        if no_ack or has_limit(self._lifecycle.prefetch):
+            return 0, False
+        declared = self._lifecycle.declaration_of(queue)
+        if needs_slow_start(queue, await self._describe(queue, MIN_BACKLOG), declared is not None):
+            return min(limit or 1, MAX_PREFETCH), limit is None
+        may_restart = not (exclusive or needs_lasting_consumer(declared))
+        return min(limit or 0, MAX_PREFETCH) if may_restart else 0, False
 
     def _new_backlog(self) -> Backlog:
         """Create a backlog that takes part in the connection's flow control."""
@@ -809,6 +813,9 @@ class Channel:
         on_cancel: CancelCallback | None,
         backlog: Backlog,
         default_prefetch: int = 0,
+        slow_start: SlowStart | None = None,
+        *,
+        resumes: bool = False,
     ) -> str:
         """Start a consumer whose callback may put messages into `backlog`, and return its tag.
 
@@ -816,15 +823,19 @@ class Channel:
         `default_prefetch` is the consumer's prefetch limit unless the channel has one.
         """
         lifecycle = self._lifecycle
-        build = SettledIncomingMessage if no_ack else IncomingMessage
-        accept = self._client._accept
+        build: Callable[..., IncomingMessage] = (
+            SettledIncomingMessage if no_ack else IncomingMessage
+        )
+        accept, source = self._client._accept, (queue, lifecycle.declaration_of(queue))
         is_abandoned = False
 
         def receive(delivery: Delivery) -> None:
             if is_abandoned:
                 backlog.hold(delivery)
             else:
-                callback(build(delivery, self, accept))  # type: ignore[arg-type]  # has ack and reject
+                message = build(delivery, self, accept)
+                message._source = source
+                callback(message)
 
         limit = spec.BasicQos(0, default_prefetch, False)
 
@@ -842,6 +853,7 @@ class Channel:
                 consumer = lifecycle.new_consumer(
                     queue, receive, no_ack, exclusive, arguments, (limit,) if is_limited else None
                 )
+                consumer.resumes, consumer.slow_start = resumes, slow_start if is_limited else None
                 started: str = await self._request(
                     send_with_limit if is_limited else send,
                     lambda started: lifecycle.undo_consume(consumer, started, backlog),
@@ -849,11 +861,10 @@ class Channel:
         except asyncio.CancelledError:
             is_abandoned = not no_ack
             raise
-        if lifecycle.state not in {ChannelState.FAILED, ChannelState.CLOSED}:
-            on_end = on_cancel and partial(backlog.on_consumer_ended, consumer, on_cancel)
-            lifecycle.consumers.add(started, consumer, on_end)
-        elif on_cancel is not None:  # the channel ended before this task could resume
-            self._client._loop.call_soon(on_cancel, started)
+        on_end = on_cancel and partial(backlog.on_consumer_ended, consumer, on_cancel)
+        lifecycle.consumers.add(started, consumer, on_end)
+        if lifecycle.state in {ChannelState.FAILED, ChannelState.CLOSED}:
+            lifecycle.on_late_consumer(self._end_reason)  # it ended before this task could resume
         backlog.tag = started
         self._client._apply_backpressure()
         return started
@@ -880,6 +891,21 @@ class Channel:
         cancelling = self._lifecycle.cancel(tag, backlog, dispatch)
         return self._client.undoing.start(cancelling, cancels_consumer=True)
 
+    async def _fail_consumers(self, queue: str, error: Exception) -> None:
+        """End the channel's consumers of a queue, and pass them the reason."""
+        consumers = self._lifecycle.consumers
+        for iterator in [each for each in list(self.iterators) if each._queue.name == queue]:
+            await iterator._fail(error)
+        for tag in consumers.tags_of(queue):
+            if (backlog := self._backlogs.pop(tag, None)) is None:
+                continue
+            on_cancel = consumers.cancel_callbacks.pop(tag, None)
+            await self._client.undoing.end_of(self._stop_consumer(tag, backlog))
+            if on_cancel is None:
+                self._client._lifecycle.on_consumer_failed(queue, error)
+            else:
+                self._client._loop.call_soon(on_cancel, tag)
+
     def _pause(self, tag: str) -> bool:
         """Cancel a consumer at the broker until `_resume`. Returns `False` if that is not safe."""
         consumer = self._lifecycle.consumers.pause(tag)
@@ -891,21 +917,6 @@ class Channel:
         """Restart a consumer if it is paused."""
         if tag in self._lifecycle.consumers.paused:
             self._client.undoing.undo(self._lifecycle.resume_consumer(tag))
-
-    def _restart(self, tag: str, unacked: int) -> asyncio.Task[None]:
-        """Restart a consumer with a prefetch limit that allows for `unacked` more messages."""
-
-        async def restart() -> None:
-            if self._transport.closed:  # recovery restarts it, but only if it is not paused
-                return
-            if (consumer := self._lifecycle.consumers.pause(tag)) is not None:
-                # A quorum queue still counts the earlier deliveries of a consumer with this tag.
-                limit = min(consumer.limit + unacked, MAX_PREFETCH)
-                consumer.prefetch = (spec.BasicQos(0, limit, False),)
-                await consumer.stop(self._transport, tag, dispatch=True)
-                await self._lifecycle.resume_consumer(tag)
-
-        return self._client.undoing.undo(restart())
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch one message from a queue without waiting for one to arrive.
@@ -935,6 +946,7 @@ class Channel:
         build = SettledIncomingMessage if no_ack else IncomingMessage
         message = build(fetched.delivery, self, self._client._accept)  # type: ignore[arg-type]  # has ack and reject
         message._left = fetched.message_count
+        message._source = queue, self._lifecycle.declaration_of(queue)
         if self._directory_id:
             hand_out(message)
         return message
@@ -963,6 +975,8 @@ class Channel:
         if asyncio._get_running_loop() is not self._client._loop:
             self._client._hand_over(self.ack, tag, multiple)
             return
+        if multiple:
+            self._settled_through = tag or raw.highest_tag
         try:
             raw.ack(tag, multiple)
         except ERRORS as error:
@@ -977,6 +991,8 @@ class Channel:
             multiple: Also reject all earlier deliveries on this channel.
             requeue: Requeue the messages. If false, the broker dead-letters or drops them.
         """
+        if multiple:
+            self._settled_through = tag or self._transport.highest_tag
         self._settle(self._transport.nack, tag, multiple, requeue)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
@@ -1020,6 +1036,7 @@ class Channel:
         backlogs = [*self._backlogs.values(), *(each._messages for each in self.iterators)]
         for backlog in backlogs:
             backlog.discard_unacked()
+        self._settled_through = self._transport.highest_tag
         await self._call(spec.BasicRecover(requeue))
         if (socket := self._transport.socket_channel) is not None:  # more were in transit
             for backlog in backlogs:

@@ -37,6 +37,7 @@ from .undo import UndoTasks, was_interrupted
 
 if TYPE_CHECKING:
     from .buffering.async_buffer import AsyncBuffer
+    from .keeping import AsyncKeeper
 
 logger = logging.getLogger(__name__)
 WRONG_LOOP = (
@@ -185,6 +186,13 @@ class Connection:
     def _topology(self) -> Topology:
         """The declarations that are restored after a reconnect."""
         return self._lifecycle.topology
+
+    @cached_property
+    def _keeper(self) -> AsyncKeeper:
+        """The object that settles failed messages, on a connection of its own."""
+        from .keeping import AsyncKeeper  # noqa: PLC0415 -- most programs never need it
+
+        return AsyncKeeper(self)
 
     @property
     def _channels(self) -> set[Channel]:
@@ -469,9 +477,26 @@ class Connection:
         return self._closing
 
     async def wait_closed(self) -> None:
-        """Wait until the connection is closed, or is lost and will not be recovered."""
+        """Wait until the connection is closed, or is lost and will not be recovered.
+
+        If a callback consumer without `on_cancel` ends and will not resume, this raises the cause
+        once. The connection is then still open.
+
+        Raises:
+            ConsumerCancelled: The broker has cancelled the consumer, or an error has closed its
+                channel.
+            MessageNotKept: A failed message could not be moved to its dead-letter queue.
+        """
         self._check_loop()
-        await self._ended.wait()
+        failure = self._lifecycle.next_failure()
+        ended: asyncio.Future[Any] = asyncio.ensure_future(self._ended.wait())
+        try:
+            await asyncio.wait([failure, ended], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            failure.cancel()
+            ended.cancel()
+        if not failure.cancelled():
+            raise failure.result()
 
     async def _close(self) -> None:
         if self._reconnecting is not None:
@@ -480,7 +505,11 @@ class Connection:
         if self._shell.closed:  # a lost shell reports its end only once
             self._interrupt(ConnectionLost("the connection is closed"))
         await self.undoing.before_closing()
-        await self._shell.close()
+        try:
+            await self._shell.close()
+        finally:
+            if "_keeper" in vars(self):
+                await self._keeper.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -18,9 +18,12 @@ from ..transport.property_records import remember_reply_queue
 from .shells import COMPLETED
 
 if TYPE_CHECKING:
+    from minibroker.wire.amqp.spec import QueueDeclare
+
     from .async_channel import Channel
 
 logger = logging.getLogger(__name__)
+SETTLING_ERRORS = (AMQPError, LeaseLost, OSError)
 
 
 class PropertyField[T]:
@@ -51,6 +54,16 @@ class IncomingMessage(ReceivedMessage):
     if TYPE_CHECKING:
         channel: Channel  # type: ignore[assignment]  # the asyncio channel has the same methods
         delivery_tag: int
+
+    _source: tuple[str, QueueDeclare | None] = "", None
+    """The message's queue, and the connection's declaration of it when reading began."""
+    _has_failed = False
+    """Whether `_settle_failure` has been called."""
+
+    @property
+    def _is_unsettled(self) -> bool:
+        """Whether the message is unsettled, also by a later `multiple` ack or nack."""
+        return not self.acknowledged and self.delivery_tag > self.channel._settled_through
 
     @property
     def exchange(self) -> str:
@@ -174,26 +187,37 @@ class IncomingMessage(ReceivedMessage):
 
     def process(
         self,
-        requeue: bool = False,
+        requeue: bool | None = None,
         reject_on_redelivered: bool = False,
         ignore_processed: bool = False,
     ) -> ProcessBlock:
         """Create an async context manager that settles the message when its block ends.
 
-        The message is acked if the block succeeds, rejected if it raises, and requeued if it is
-        interrupted: by a cancellation, Ctrl-C or `sys.exit`.
+        The message is acked if the block succeeds, and requeued if it is interrupted: by a
+        cancellation, Ctrl-C or `sys.exit`. If the block raises, the message is moved to
+        `QUEUE.dead` with its error. It is rejected instead if its queue has a dead-letter exchange,
+        is temporary, or was not declared on this connection.
 
         Args:
-            requeue: Requeue the message if the block raises. By default the broker dead-letters or
-                drops it.
+            requeue: If the block raises, requeue the message (`True`), or reject it (`False`), so
+                that the broker dead-letters or drops it.
             reject_on_redelivered: With `requeue`, do not requeue a message that was redelivered.
             ignore_processed: Allow the block to settle the message itself.
 
         Returns:
-            A context manager for `async with`, which yields the message.
+            A context manager for `async with`, which yields the message. It raises `MessageNotKept`
+            if the message cannot be moved, after ending its consumer and requeuing it.
         """
         ignore_processed = ignore_processed or isinstance(self, SettledMessage)
         return ProcessBlock(self, requeue, reject_on_redelivered, ignore_processed)
+
+    async def _settle_failure(self, error: Exception) -> None:
+        """Keep or reject the message, after the application has failed to process it."""
+        self._has_failed = True
+        try:
+            await self.channel._client._keeper.settle(self, error)
+        except SETTLING_ERRORS as lost:
+            _log_redelivery(lost)
 
 
 class SettledIncomingMessage(IncomingMessage, SettledMessage):  # type: ignore[misc]  # awaitable
@@ -213,27 +237,31 @@ class ProcessBlock:
     """The `async with` block of `process`, and its arguments."""
 
     message: IncomingMessage
-    requeue: bool
+    requeue: bool | None
     reject_on_redelivered: bool
     ignore_processed: bool
 
     async def __aenter__(self) -> IncomingMessage:
         return self.message
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         message = self.message
         if self.ignore_processed and message.acknowledged:
             return
         try:
-            if kind is None:
+            if error is None:
                 await message.ack()
-            elif not issubclass(kind, Exception):  # an interruption is not the message's fault
+            elif not isinstance(error, Exception):  # an interruption is not the message's fault
                 message.reject(requeue=True)
+            elif self.requeue is None and not message.acknowledged:
+                await message._settle_failure(error)
             else:
                 last_try = self.reject_on_redelivered and message.redelivered
-                await message.reject(self.requeue and not last_try)
-        except (AMQPError, LeaseLost, OSError) as error:
-            # Its connection is lost: the broker delivers it again, and the consumer goes on.
-            logger.warning(
-                "could not settle a processed message, so it will be redelivered: %s", error
-            )
+                await message.reject(bool(self.requeue) and not last_try)
+        except SETTLING_ERRORS as lost:
+            _log_redelivery(lost)
+
+
+def _log_redelivery(error: Exception) -> None:
+    # Its connection is lost: the broker delivers it again, and the consumer goes on.
+    logger.warning("could not settle a processed message, so it will be redelivered: %s", error)

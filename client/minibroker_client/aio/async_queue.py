@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.interrupts import uninterruptible, uninterruptible_if_embedded
@@ -13,7 +14,7 @@ from minibroker.common.publish_roles import hand_out
 from ..exceptions import ConsumerCancelled
 from ..lifecycle.consumers import describe_cancellation, is_quorum
 from ..lifecycle.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
-from ..lifecycle.pulling import has_limit, is_prefetching_harmless
+from ..lifecycle.pulling import has_limit, is_only_reader, is_prefetching_harmless
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of
@@ -112,7 +113,7 @@ class Queue:
             no_ack: Use auto-ack mode.
             exclusive: Require this to be the queue's only consumer.
             arguments: Consumer arguments.
-            on_cancel: Called with the consumer tag if the broker ends the consumer.
+            on_cancel: Called with the consumer tag if the consumer ends without `cancel`.
             limit: The maximum number of concurrent callback tasks.
 
         Returns:
@@ -222,12 +223,16 @@ class QueueIterator:
         channel, name = self.channel, self._queue.name
         channel.iterators.add(self)
         try:
+            declared = channel._lifecycle.declaration_of(name)
+            if declared is not None and is_only_reader(declared, exclusive):
+                described = await channel._describe(name)  # the default type may be quorum
+                self._may_prefetch = is_prefetching_harmless(name, described, exclusive)
             if self._may_prefetch or no_ack or has_limit(channel._lifecycle.prefetch):
                 self._tag = await self._consume()
             else:
                 self._puller = puller = AsyncPuller(
                     channel, name, exclusive, self._messages, self._consume_one,
-                    self._on_consumer_added,
+                    self._on_consumer_added, partial(bool, self._waiters),
                 )  # fmt: skip
                 if puller.keeps_consumer:
                     await puller.start_consumer()
@@ -299,7 +304,8 @@ class QueueIterator:
         """Return the next message. Iteration stops when this connection deletes the queue.
 
         Raises `ConsumerCancelled` if the broker cancels the consumer for another reason, or the
-        error that closed the channel, or the connection if it is not being recovered.
+        error that closed the channel, or the connection if it is not being recovered. Raises
+        `PrefetchRequired` if the queue withholds the message until an earlier one is settled.
         """
         if asyncio._get_running_loop() is not self._loop:
             self.channel._client._check_loop()
@@ -365,6 +371,11 @@ class QueueIterator:
         self._ended = True
         self._wake(len(self._waiters))
 
+    async def _fail(self, error: Exception) -> None:
+        """Close the iterator, so that iteration raises `error`."""
+        self._error = self._error or error
+        await self.close()
+
     def _interrupt(self, error: Exception | None) -> None:
         """Discard the unacked messages after the channel or connection has ended.
 
@@ -372,7 +383,7 @@ class QueueIterator:
         """
         self._messages.discard_unacked()
         if self._puller is not None:
-            self._puller.consumers.forget_deliveries()
+            self._puller.on_interrupted()
         if error is not None and self._error is None:
             self._error = error
             self._wake(len(self._waiters))

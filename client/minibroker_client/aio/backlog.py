@@ -2,13 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from inspect import isawaitable
-from typing import Any
-
-from minibroker.common.interrupts import interruptible
-from minibroker.common.publish_roles import hand_out
 
 from ..lifecycle.consumers import CancelCallback, StartedConsumer
 from ..lifecycle.deliveries import DeliveryBuffer
@@ -64,78 +58,3 @@ class Backlog(DeliveryBuffer[IncomingMessage]):
     def _on_removed(self) -> None:
         if len(self) <= LOW:
             self._on_room(self)
-
-
-class ConsumerCallback:
-    """Calls a consumer's function, and runs the result as a task if it is awaitable.
-
-    While `limit` tasks are running, messages wait in the backlog. A task's error goes to the loop's
-    exception handler. Its message stays unacked, and the consumer continues.
-    """
-
-    def __init__(
-        self, function: Callable[[Any], object], limit: int | None, backlog: Backlog
-    ) -> None:
-        if limit is not None and limit < 1:
-            raise ValueError(f"limit must be at least 1, got {limit}")
-        self._function = function
-        self._limit = limit
-        self._backlog = backlog
-        self._tasks: dict[asyncio.Future[Any], IncomingMessage] = {}
-        self._restart: Callable[[int], asyncio.Task[None]] | None = None
-        self._restarting: asyncio.Task[None] | None = None
-        self._left_unacked = 0
-        """The number of messages that callbacks have not settled, since the last restart."""
-
-    @interruptible
-    def __call__(self, message: Any) -> None:
-        """Handle a message now, or when a task has ended."""
-        if self._limit is not None and len(self._tasks) >= self._limit:
-            self._backlog.put(message)
-            return
-        if message.channel._directory_id:
-            hand_out(message)  # a task inherits it
-        try:
-            result = self._function(message)
-        except Exception:
-            self._after(message)
-            raise
-        if result is not None and isawaitable(result):
-            task = asyncio.ensure_future(result)
-            self._tasks[task] = message
-            task.add_done_callback(self._done)
-        elif self._limit is not None:
-            self._after(message)
-
-    def prevent_stalls(self, restart: Callable[[int], asyncio.Task[None]]) -> None:
-        """Call `restart` to raise the prefetch limit by the number of messages left unacked."""
-        self._restart = restart
-        self._restart_if_needed()
-
-    def _after(self, message: IncomingMessage) -> None:
-        if self._limit is not None:
-            self._left_unacked += not message.acknowledged or message.channel._transactional
-            self._restart_if_needed()
-
-    def _restart_if_needed(self, _finished: object = None) -> None:
-        is_restarting = self._restarting is not None and not self._restarting.done()
-        if self._restart and self._left_unacked and not (self._backlog or is_restarting):
-            self._restarting, self._left_unacked = self._restart(self._left_unacked), 0
-            self._restarting.add_done_callback(self._restart_if_needed)
-
-    def _done(self, task: asyncio.Future[Any]) -> None:
-        message = self._tasks.pop(task)
-        error = None if task.cancelled() else task.exception()
-        if error is not None:
-            _report(task, error)
-        while self._backlog and len(self._tasks) < (self._limit or 0):  # a call may create no task
-            try:
-                self(self._backlog.take())
-            except Exception as failure:  # noqa: BLE001 -- one message must not stop the others
-                _report(task, failure)
-        self._after(message)
-
-
-def _report(task: asyncio.Future[Any], error: BaseException) -> None:
-    context = {"message": "error in a consumer callback", "exception": error, "future": task}
-    task.get_loop().call_exception_handler(context)

@@ -17,7 +17,14 @@ from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..lifecycle.consumers import needs_lasting_consumer
-from ..lifecycle.pulling import SingleConsumers, has_limit, is_test_broker
+from ..lifecycle.pulling import (
+    STALL_INTERVAL,
+    SingleConsumers,
+    has_limit,
+    has_ready_messages,
+    is_test_broker,
+    stall_error,
+)
 from ..transport.steps import TRANSPORT_ERRORS
 
 if TYPE_CHECKING:
@@ -40,10 +47,11 @@ class AsyncPuller:
         exclusive: Whether the consumer is exclusive, so that no second one can be added.
         backlog: The iterator's unread messages.
         start: Starts a consumer with a prefetch limit of 1, and returns its tag.
-        notify: Wakes the iterator. It receives the error if a consumer could not be started.
+        notify: Wakes the iterator. It receives the error if no consumer can deliver.
+        is_awaited: Returns whether a task is waiting for a message.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 -- the iterator's parts
         self,
         channel: Channel,
         queue: str,
@@ -51,10 +59,11 @@ class AsyncPuller:
         backlog: Backlog,
         start: Callable[[], Awaitable[str]],
         notify: Callable[[Exception | None], None],
+        is_awaited: Callable[[], bool],
     ) -> None:
         self._channel, self._queue, self._backlog = channel, queue, backlog
         self._is_exclusive, self._start, self._notify = exclusive, start, notify
-        self._loop = channel._client._loop
+        self._loop, self._is_awaited = channel._client._loop, is_awaited
         self.consumers = SingleConsumers()
         self.starting: asyncio.Task[None] | None = None
         """The task that is adding a consumer. It continues if the reader's wait is cancelled."""
@@ -62,6 +71,7 @@ class AsyncPuller:
         self._is_fast = False
         self._is_limited_by_application = False
         self._timer: asyncio.TimerHandle | None = None
+        self._watching: asyncio.Task[None] | None = None
         declared = channel._client._topology.queues.get(queue)
         self.keeps_consumer = (
             exclusive
@@ -78,7 +88,10 @@ class AsyncPuller:
     @uninterruptible_if_embedded
     def request(self) -> None:
         """Make sure that a consumer can deliver a message, because a task needs one."""
-        if self._is_limited_by_application or (self._is_exclusive and self.consumers.tags):
+        if self._is_limited_by_application:
+            return
+        if self._is_exclusive and self.consumers.tags:
+            self._watch_for_stall()
             return
         if self._read_at > -inf:
             self._is_fast = self._may_requeue and self._loop.time() - self._read_at < FAST_LOOP
@@ -88,9 +101,33 @@ class AsyncPuller:
         channel = self._channel
         if not self.consumers.can_deliver(channel._lifecycle):
             self.starting = self._loop.create_task(self._add_consumer())
+            self._watch_for_stall()
         elif self._is_fast and len(self.consumers.tags) == 1 and channel._shell.is_synchronous:
             # The ack has fetched the next message, and no cancel has to run before its reader.
             channel._client._dispatch()
+
+    def _watch_for_stall(self) -> None:
+        lifecycle = self._channel._lifecycle
+        may_stall = self.consumers.may_stall(lifecycle, self._queue, self._is_exclusive)
+        if may_stall and self._watching is None:
+            self._watching = self._loop.create_task(self._report_stall())
+
+    async def _report_stall(self) -> None:
+        """Fail the iterator if it waits beside ready messages. A delivery cancels this."""
+        channel, was_stalled = self._channel, False
+        while True:
+            await asyncio.sleep(STALL_INTERVAL)
+            if was_stalled and self._is_awaited():
+                self._notify(stall_error(self._queue))
+                return
+            was_stalled = self._is_awaited() and await channel._client.undoing.finish(
+                has_ready_messages(channel._lifecycle, self._queue)
+            )
+
+    def _stop_watching(self) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
+            self._watching = None
 
     async def start_consumer(self) -> None:
         """Start a consumer. It has the channel's prefetch limit, if one has been set meanwhile."""
@@ -129,12 +166,19 @@ class AsyncPuller:
 
     def on_message(self, message: IncomingMessage, is_awaited: bool) -> None:
         """Handle a message that was added to the backlog, before its reader is woken."""
+        if self._watching is not None:
+            self._stop_watching()
         consumer = message._delivery.consumer
         self.consumers.record("" if consumer is None else consumer.tag, message)
         if self.starting is None:
             self._stop_unneeded_consumers()
         if not is_awaited:
             self._start_timer()
+
+    def on_interrupted(self) -> None:
+        """Record that the broker has requeued all unacked messages."""
+        self.consumers.forget_deliveries()
+        self._stop_watching()
 
     def on_read(self) -> None:
         """Record that the application has received a message."""
@@ -177,6 +221,7 @@ class AsyncPuller:
     def close(self) -> list[str]:
         """Stop all background work, and return the tags of the consumers to cancel."""
         self._cancel_timer()
+        self._stop_watching()
         if self.starting is not None:
             self.starting.cancel()
         return self.consumers.take_all()

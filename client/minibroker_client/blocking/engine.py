@@ -43,6 +43,7 @@ from .interface import PublicConnection
 from .retry import RetryPolicy
 
 if TYPE_CHECKING:
+    from .keeping import BlockingKeeper
     from .window import Window
 
 logger = logging.getLogger("minibroker_client.connection")
@@ -187,6 +188,7 @@ class Engine:
         self.lifecycle = Lifecycle()
         """The connection's state. Closing ends it, and creates another for any later use."""
         self.scope = _CallScope()
+        self._keeper: BlockingKeeper | None = None
         forks.on_fork(self.forked)
 
     @property
@@ -540,6 +542,25 @@ class Engine:
                 self._outage = whole
                 raise
 
+    @uninterruptible_if_embedded
+    def continue_slow_starts(self, lifecycle: Lifecycle, timeout: float | None) -> bool:
+        """Let slowly starting consumers take more. Returns whether a callback has run meanwhile."""
+        with ReplyDeadline(timeout):
+            return any(
+                run(channel.continue_slow_start(tag))
+                for channel in lifecycle.channels()
+                for tag in list(channel.consumers.active)
+            )
+
+    @property
+    def keeper(self) -> BlockingKeeper:
+        """The object that settles undecodable messages, on a connection of its own."""
+        from .keeping import BlockingKeeper  # noqa: PLC0415 -- most programs never need it
+
+        with self.lock:
+            self._keeper = self._keeper or BlockingKeeper(self.dial)
+            return self._keeper
+
     # -- Closing
 
     def finish_publishes(self) -> None:
@@ -552,7 +573,9 @@ class Engine:
         return ended.close()
 
     def close_transport(self, transport: ClientConnection | None) -> None:
-        """Close a transport connection, ignoring connection errors."""
+        """Close a transport connection and the keeper's, ignoring connection errors."""
+        if self._keeper is not None:
+            self._keeper.close()
         if transport is not None:
             with suppress_errors(*self.connection.connection_errors):  # it was already lost
                 transport.close()
@@ -560,7 +583,7 @@ class Engine:
     def forked(self, parent: int) -> None:
         """Reset the lock and the outbox in a forked child. Both belong to the parent."""
         forks.on_fork(self.forked)  # for the child's own forks
-        self.lock = threading.RLock()
+        self.lock, self._keeper = threading.RLock(), None
         self.lifecycle.forked()
         if self.connection.buffer is not None:
             self.connection.buffer.forked()

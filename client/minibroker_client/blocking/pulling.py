@@ -25,8 +25,6 @@ from ..channel import Channel
 from ..exceptions import ChannelException
 from ..lifecycle.channel import ChannelState
 from ..lifecycle.consumers import (
-    StartedConsumer,
-    change_prefetch,
     has_delivery_limit,
     needs_lasting_consumer,
 )
@@ -34,10 +32,14 @@ from ..lifecycle.deliveries import DeliveryBuffer
 from ..lifecycle.prefetching import ack_and_convert, without_consumer_timeout
 from ..lifecycle.pulling import (
     ONE_AT_A_TIME,
+    STALL_INTERVAL,
     SingleConsumers,
     has_limit,
+    has_ready_messages,
+    is_only_reader,
     is_prefetching_harmless,
     is_test_broker,
+    stall_error,
 )
 from ..lifecycle.reply_texts import is_queue_unavailable
 from ..message import ReceivedMessage, SettledMessage
@@ -63,7 +65,9 @@ OPEN = ChannelState.OPEN  # a module constant is several times faster than an en
 
 def _declaration(channel: Channel, queue: Queue) -> spec.QueueDeclare | None:
     """Return what is known about a queue, or `None` if only its name is."""
-    declared = channel._client._engine.lifecycle.topology.queues.get(queue.name)
+    declared = channel._lifecycle.declaration_of(queue.name)
+    if is_only_reader(declared):  # it may prefetch, unless the default type is quorum
+        return run(channel._lifecycle.describe(queue.name))
     is_local = channel._client.parameters.transport in LOCAL_SCHEMES
     is_described = queue.queue_arguments or queue.exclusive or queue.auto_delete
     if declared is not None or queue.name == PSEUDO_QUEUE or not (is_described or is_local):
@@ -108,8 +112,6 @@ class Puller:
         """Whether one of those consumers has been started."""
         self._has_timed_out = False
         """Whether the last wait on a backend has ended without a message."""
-        self.source: Queue | None = None
-        """The queue of the message that is being passed to the consumer's callbacks."""
 
     def _sort_queues(self) -> None:
         """Decide how each of the consumer's queues is read."""
@@ -175,7 +177,7 @@ class Puller:
                         else self._fetch_until(queue, deadline)
                     )
                     if fetched is not None:
-                        self.source = queue
+                        consumer._pulled_from = queue
                         break
             except TRANSPORT_ERRORS as error:
                 reraise_interrupt()
@@ -201,7 +203,7 @@ class Puller:
         return message
 
     def _pass_on(self, delivery: Delivery, queue: Queue) -> None:
-        self.source = queue
+        self._consumer._pulled_from = queue
         self._receive(delivery)
 
     def _fetch_until(self, queue: Queue, end: float | None) -> Fetched | None:
@@ -291,7 +293,28 @@ class Puller:
         return valid
 
     def _drain_until(self, end: float | None, tags: list[str], arrived: list[Arrival]) -> bool:
-        """Wait for a message or the end of a consumer. Returns `False` after a timeout."""
+        """Wait for a message or the end of a consumer. Returns `False` after a timeout.
+
+        Raises:
+            PrefetchRequired: A queue withholds its messages, because an earlier one is unsettled.
+        """
+        lifecycle = self._channel._lifecycle
+        suspects = [
+            str(name) for name, kept in self._kept.items() if kept.may_stall(lifecycle, str(name))
+        ]
+        while suspects:
+            check_at = monotonic() + STALL_INTERVAL
+            if self._drain(check_at if end is None else min(end, check_at), tags, arrived):
+                return True
+            with ReplyDeadline(0):
+                stalled = [each for each in suspects if run(has_ready_messages(lifecycle, each))]
+            if stalled and not self._drain(monotonic() + STALL_INTERVAL, tags, arrived):
+                raise stall_error(stalled[0])
+            if time_until(end) == 0:
+                break
+        return self._drain(end, tags, arrived)
+
+    def _drain(self, end: float | None, tags: list[str], arrived: list[Arrival]) -> bool:
         channel, buffer = self._channel, self._consumer._buffer
         while not (arrived or buffer) and all(map(channel._lifecycle.consumers.__contains__, tags)):
             try:
@@ -345,25 +368,12 @@ class Puller:
         lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
         lifecycle.consumers.allow_quiet_end(tag)
         try:
-            self._start(raw, consumer, tag)
+            lifecycle.start_consumer(raw, consumer, tag)
         except BaseException as error:
             if is_interrupt(error) or not self._is_handled_by_draining(error):
                 with suppress_errors(*TRANSPORT_ERRORS):
                     self._stop([tags.pop()])
                 raise
-
-    def _start(self, raw: ClientChannel, consumer: StartedConsumer, tag: str) -> None:
-        prefetch, socket = self._channel._lifecycle.prefetch, raw.socket_channel
-        if socket is not None and not (prefetch or consumer.arguments):
-            method = spec.BasicConsume(consumer.queue, tag, no_ack=consumer.no_ack)
-            socket.consume_with_prefetch(method, consumer.callback, 1)
-            return
-        try:
-            run(change_prefetch(raw, prefetch, ONE_AT_A_TIME))
-            consumer.start(raw, tag)
-        finally:
-            if not raw.closed:
-                run(change_prefetch(raw, ONE_AT_A_TIME, self._channel._lifecycle.prefetch))
 
     def _abandon(self, tags: list[str], arrived: list[Arrival]) -> None:
         """End an interrupted wait. Its messages are requeued, or buffered in auto-ack mode."""

@@ -16,6 +16,7 @@ from ..lifecycle.missing_queues import (
     suspend_if_node_is_down,
 )
 from ..lifecycle.reconnect import Backoff
+from ..transport.base import own_tag
 from ..transport.deadlines import ReplyDeadline
 from ..transport.steps import run
 from .channel_lifecycle import BlockingChannelLifecycle
@@ -28,9 +29,9 @@ class QueueWaiter:
         self._engine, self._connection, self._channel = channel.engine, channel.session, channel
         self._running = threading.Lock()
 
-    def on_cancelled(self, tag: str) -> None:
+    def on_cancelled(self, broker_tag: str) -> None:
         """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
-        channel = self._channel
+        channel, tag = self._channel, own_tag(broker_tag)
         if needs_node_check(channel, tag, self._engine.recovers):
             with ReplyDeadline(PROMPT_REPLY):
                 if run(suspend_if_node_is_down(channel, tag, monotonic)):

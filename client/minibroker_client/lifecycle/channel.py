@@ -6,24 +6,28 @@ each error or reconnect. An event from a replaced transport channel changes noth
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Protocol
 
+from minibroker.common.signals import suppress_errors
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, NotFound, RecoverableConnectionError
 from ..transport.base import Arguments, Delivery
+from ..transport.deadlines import ReplyDeadline
 from ..transport.declaration_scope import without_waiting
 from ..transport.publishes import PublishTracker
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .consumers import (
-    CancelCallback,
     Consumers,
     ConsumerScope,
     Prefetch,
     StartedConsumer,
     change_prefetch,
+    describe_cancellation,
+    stop_consumer,
 )
 from .declarations import SideChannel, describe_queue, has_default_type
 from .deliveries import DeliveryBuffer
@@ -33,6 +37,8 @@ from .transaction import Transaction
 
 if TYPE_CHECKING:
     from ..transport.stream_positions import StreamPosition
+
+logger = logging.getLogger(__name__)
 
 
 class ChannelState(Enum):
@@ -105,8 +111,8 @@ class ChannelFacade(Protocol):
     def _on_queue_gone(self, consumer_tag: str) -> None:
         """Clean up after a consumer whose queue has probably been deleted."""
 
-    def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
-        """Notify the application that `error` has ended all consumers of the channel."""
+    def _on_consumers_ended(self, ended: dict[str, StartedConsumer], error: Exception) -> None:
+        """Notify the application that `error` has ended consumers, and restart the others."""
 
 
 class ChannelScope(ConsumerScope, Protocol):
@@ -149,6 +155,17 @@ class ChannelLifecycle:
         self.prefetch: Prefetch = ()
         self.transaction = Transaction()
         self.consumers = Consumers(scope, facade._on_queue_gone)
+        self._last_lost_tag = 0
+        """The highest delivery tag of the earlier transport channels."""
+
+    @property
+    def is_backend(self) -> bool:
+        """Whether the channel leads to a backend such as Redis, and not to a broker."""
+        return self.facade._is_backend
+
+    def holds(self, delivery: Delivery) -> bool:
+        """Return whether the transport channel of a delivery is still open."""
+        return delivery.tag > self._last_lost_tag and not self.transport.closed
 
     def _handle(self, event: ChannelEvent) -> None:
         self.state = TRANSITIONS[self.state, event]
@@ -188,6 +205,7 @@ class ChannelLifecycle:
         publishes = channel.publish_tracker
         if is_replacement:
             publishes.take_over(self.publishes)
+            self._last_lost_tag = self.transport.highest_tag
         self.transport, self.source, self.publishes = channel, source, publishes
         self._scope.track(self)
         self._handle(ChannelEvent.RESTORE)
@@ -219,6 +237,9 @@ class ChannelLifecycle:
             if consumer.is_unavailable:
                 self.consumers.suspend(tag)
                 continue
+            consumer.restarts = 0
+            if consumer.slow_start is not None:
+                consumer.start_slowly(consumer.slow_start)
             if not await self.consumers.restart(channel, tag, prefetch):
                 return False
             prefetch = consumer.prefetch
@@ -255,11 +276,19 @@ class ChannelLifecycle:
             if self.consumers.active and not self.closed:
                 self._scope.on_consumers_interrupted()
             return False
-        self._scope.untrack(self)
-        callbacks = self.consumers.clear()
+        ended = self.consumers.end_with_channel(self.closed)
+        if not self.consumers.active:
+            self._scope.untrack(self)
+        is_reported = not self.consumers.cancel_callbacks.keys().isdisjoint(ended)
         error = error or RecoverableConnectionError("the channel is closed")
-        self.facade._on_consumers_ended(callbacks, error)
-        return bool(callbacks)
+        self.facade._on_consumers_ended(ended, error)
+        return is_reported
+
+    def on_late_consumer(self, error: Exception | None) -> None:
+        """End or restart a consumer that was added after `error` had closed the channel."""
+        if not self.closed:
+            self._scope.track(self)
+        self._interrupt_consumers(error)
 
     def notice_loss(self) -> None:
         """Enter `DISCONNECTED` if the transport channel was lost with its connection."""
@@ -340,7 +369,9 @@ class ChannelLifecycle:
         consumer = self.consumers.paused.get(tag)
         if consumer is None:
             return
-        error = await self.rejection_of(spec.QueueDeclare(consumer.queue, passive=True))
+        error = None
+        with suppress_errors(*TRANSPORT_ERRORS):  # the consumer must not stay paused
+            error = await self.rejection_of(spec.QueueDeclare(consumer.queue, passive=True))
         if not self.consumers.activate(tag):  # it was cancelled or lost in the meantime
             return
         if error is None:
@@ -348,7 +379,61 @@ class ChannelLifecycle:
         elif is_queue_unavailable(error):
             self.suspend_consumer(tag)
         else:
+            self.on_cancelled(tag)
+
+    async def change_limit(self, tag: str, limit: int) -> bool:
+        """Restart an active consumer with a prefetch limit that ignores its unacked messages.
+
+        Returns:
+            Whether its callback has received a message that was in transit.
+        """
+        if self.transport.closed or (consumer := self.consumers.active.pop(tag, None)) is None:
+            return False
+        self.consumers.paused[tag], consumer.limit, has_dispatched = consumer, limit, False
+
+        def dispatch(delivery: Delivery) -> None:
+            nonlocal has_dispatched
+            has_dispatched = True
+            with ReplyDeadline(None):
+                consumer.callback(delivery)
+
+        try:
+            await stop_consumer(self.transport, consumer.broker_tag(tag), dispatch, False, None)
+        finally:
+            consumer.restarts += 1
+            await self.resume_consumer(tag)
+        return has_dispatched
+
+    async def end_slow_start(self, tag: str) -> None:
+        """Remove the limit of a consumer that has received a new message. See `SlowStart`."""
+        consumer = self.consumers.active.get(tag)
+        if consumer is not None and consumer.slow_start is not None:
+            consumer.slow_start.is_over = True
+            await self.change_limit(tag, 0)
+
+    async def continue_slow_start(self, tag: str) -> bool:
+        """Let a consumer take one more message if it needs room. Returns as `change_limit` does."""
+        consumer = self.consumers.active.get(tag)
+        slow_start = None if consumer is None else consumer.slow_start
+        if slow_start is None or not slow_start.needs_room(self.transaction.enabled):
+            return False
+        return await self.change_limit(tag, 1)
+
+    def on_cancelled(self, tag: str) -> None:
+        """End a consumer that the broker has cancelled, or let it wait for its queue."""
+        consumer = self.consumers.active.get(tag)
+        if consumer is not None and self.outlives_its_queue(tag, consumer):
+            logger.warning("%s", describe_cancellation(consumer.queue))
+            consumer.on_queue_deleted()
+            self.suspend_consumer(tag)
+        else:
             self.consumers.on_cancelled(tag)
+
+    def outlives_its_queue(self, tag: str, consumer: StartedConsumer) -> bool:
+        """Return whether a cancelled consumer declares its queue again, or waits for it."""
+        declared = self.declaration_of(consumer.queue)
+        is_handled = consumer.ends_quietly or tag in self.consumers.cancel_callbacks
+        return consumer.resumes and not is_handled and (declared is None or bool(declared.queue))
 
     def suspend_consumer(self, tag: str) -> None:
         """Let a consumer that has stopped at the broker wait for its queue."""
@@ -365,6 +450,10 @@ class ChannelLifecycle:
             return error
         return None
 
+    def declaration_of(self, queue: str) -> spec.QueueDeclare | None:
+        """Return the connection's own declaration of a queue."""
+        return self._scope.topology.queues.get(queue)
+
     async def describe(self, queue: str, min_length: int = 0) -> spec.QueueDeclare | None:
         """Return a queue's declaration, with its type if the virtual host's default applies.
 
@@ -373,7 +462,7 @@ class ChannelLifecycle:
         """
         topology = self._scope.topology
         declared = topology.described.get(queue) or topology.queues.get(queue)
-        if self.facade._is_backend or (declared is not None and not has_default_type(declared)):
+        if self.is_backend or (declared is not None and not has_default_type(declared)):
             return declared
         async with SideChannel(self.source) as channel:
             if declared is None:

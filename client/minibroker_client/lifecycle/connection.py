@@ -260,7 +260,7 @@ class ConnectionLifecycle[T: ConnectionIO]:
             raise
 
     def on_consumer_lost(self, consumer: StartedConsumer) -> None:
-        """Record the unreported end of a consumer. Only the blocking client acts on that."""
+        """Record the unreported end of a consumer. Each client overrides this."""
 
     def on_consumers_interrupted(self) -> None:
         """Record that an error has closed a channel whose consumers are to be restarted."""

@@ -15,7 +15,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import ChannelException, NotFound
-from ..transport.base import Arguments, Delivery, Listener
+from ..transport.base import RESTART_MARK, Arguments, Delivery, Listener
 from ..transport.steps import (
     TRANSPORT_ERRORS,
     ChannelIO,
@@ -26,6 +26,7 @@ from ..transport.steps import (
 from .deliveries import DeliveryBuffer
 from .policy import RecoveryPolicy
 from .reply_texts import is_queue_unavailable
+from .slow_start import SlowStart
 from .topology import Topology
 
 if TYPE_CHECKING:
@@ -68,7 +69,10 @@ def needs_lasting_consumer(queue: spec.QueueDeclare | None) -> bool:
 def describe_cancellation(*queues: str) -> str:
     """Return the text that reports the queues whose consumers the broker has cancelled."""
     listed = ", ".join(map(repr, dict.fromkeys(queues)))
-    return f"the broker cancelled the consumer of queue {listed}, which may have been deleted"
+    return (
+        f"the broker cancelled the consumer of queue {listed}, because the queue was deleted or a "
+        "message was not acked within the consumer timeout"
+    )
 
 
 @dataclass(slots=True, eq=False)
@@ -84,6 +88,14 @@ class StartedConsumer:
     """The prefetch limits that were in effect when the consumer was first started."""
     position: StreamPosition | None = None
     """Where the consumer resumes, if it reads a stream."""
+    slow_start: SlowStart | None = None
+    """Set if the consumer reads a quorum queue without a limit of its own."""
+    restarts: int = 0
+    """How often `change_limit` has restarted the consumer on the current transport channel."""
+    resumes: bool = False
+    """Whether it restarts after a channel error, and without `on_cancel` after a cancellation,
+    even if the `RecoveryPolicy` ends other consumers.
+    """
     is_unavailable: bool = False
     """Whether declaring the queue has just failed because its cluster node is down."""
     was_cancelled: bool = False
@@ -101,6 +113,23 @@ class StartedConsumer:
     def limit(self) -> int:
         """The maximum number of unacked deliveries, or 0 if there is no limit."""
         return next((each.prefetch_count for each in self.prefetch), 0)
+
+    @limit.setter
+    def limit(self, count: int) -> None:
+        self.prefetch = (spec.BasicQos(0, count, False),) if count else ()
+
+    def start_slowly(self, slow_start: SlowStart) -> None:
+        """Take one message at a time from the next start, until `slow_start` is over."""
+        self.slow_start, self.limit = slow_start, 1
+        slow_start.reset()
+
+    def broker_tag(self, tag: str) -> str:
+        """Return the consumer's current tag at the broker.
+
+        Each restart has its own. A quorum queue would otherwise count the earlier deliveries toward
+        the new limit, and RabbitMQ 3.10 would close the connection.
+        """
+        return f"{tag}{RESTART_MARK}{self.restarts}" if self.restarts else tag
 
     def track_offsets(self, topology: Topology) -> None:
         """Record the position of a stream consumer from now on, because the broker does not."""
@@ -123,8 +152,8 @@ class StartedConsumer:
         if resume and self.position is not None:
             arguments = self.position.resume(arguments)
         return channel.consume(
-            self.queue, self.callback, tag=tag, no_ack=self.no_ack, exclusive=self.exclusive,
-            arguments=arguments,
+            self.queue, self.callback, tag=self.broker_tag(tag), no_ack=self.no_ack,
+            exclusive=self.exclusive, arguments=arguments,
         )  # fmt: skip
 
     async def stop(
@@ -136,7 +165,7 @@ class StartedConsumer:
     ) -> list[int]:
         """Cancel the consumer at the broker only. See `stop_consumer`."""
         callback = self.callback if dispatch or self.no_ack else None
-        return await stop_consumer(channel, tag, callback, self.no_ack, buffer)
+        return await stop_consumer(channel, self.broker_tag(tag), callback, self.no_ack, buffer)
 
 
 class ConsumerScope(Protocol):
@@ -186,6 +215,11 @@ class Consumers:
         """Return the active, paused and missing consumers."""
         return [*self.active.values(), *self.paused.values(), *self.missing.values()]
 
+    def tags_of(self, queue: str) -> list[str]:
+        """Return the tags of a queue's consumers."""
+        consumers = self.active | self.paused | self.missing
+        return [tag for tag, each in consumers.items() if each.queue == queue]
+
     # -- Ending
 
     async def cancel(
@@ -214,15 +248,21 @@ class Consumers:
             dispatched += 1
             consumer.callback(delivery)
 
+        at_broker = consumer.broker_tag(tag)
         callback = count_and_dispatch if dispatch or consumer.no_ack else None
         socket = None if transactional else self._socket_with_lagging_acks(channel, consumer)
         probe = None
         if socket is not None and not dispatch:
             probe = await _await_acks(
-                channel, socket, consumer.queue, lambda: bool(buffer) or socket.has_prefetched(tag)
+                channel,
+                socket,
+                consumer.queue,
+                lambda: bool(buffer) or socket.has_prefetched(at_broker),
             )
         try:
-            return await stop_consumer(channel, tag, callback, consumer.no_ack, buffer, forget)
+            return await stop_consumer(
+                channel, at_broker, callback, consumer.no_ack, buffer, forget
+            )
         finally:
             if socket is not None and dispatched > FEW_ACKS:
                 probe = await _await_acks(channel, socket, consumer.queue, lambda: False)
@@ -285,12 +325,11 @@ class Consumers:
             if tag not in self:
                 self.on_cancelled(tag)
 
-    def clear(self) -> dict[str, CancelCallback]:
-        """Remove all consumers, and return their `on_cancel` callbacks by tag."""
-        for group in (self.active, self.paused, self.missing):
-            group.clear()
-        callbacks, self.cancel_callbacks = self.cancel_callbacks, {}
-        return callbacks
+    def end_with_channel(self, is_final: bool) -> dict[str, StartedConsumer]:
+        """Remove and return the consumers that will not restart. All others become active."""
+        self.activate_all()
+        ended = [tag for tag, each in self.active.items() if is_final or not each.resumes]
+        return {tag: self.active.pop(tag) for tag in ended}
 
     # -- Pausing and restarting
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Protocol, TypeVar
 
-from ..transport.base import Delivery
+from ..transport.base import Delivery, own_tag
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, SocketChannel, resolve
 
 
@@ -70,7 +70,11 @@ class DeliveryBuffer(deque[M]):
 
         def is_selected(delivery: Delivery) -> bool:
             consumer = delivery.consumer
-            return consumer_tag is None or consumer is None or consumer.tag == consumer_tag
+            return (
+                consumer_tag is None
+                or consumer is None
+                or own_tag(consumer.tag) == own_tag(consumer_tag)
+            )
 
         deliveries = sorted(self._take_unacked(is_selected), key=attrgetter("tag"))
         try:

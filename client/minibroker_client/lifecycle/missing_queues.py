@@ -11,8 +11,9 @@ import logging
 from collections.abc import Callable
 
 from minibroker.common.signals import reraise_interrupt
-from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.amqp.spec import MethodRecord, QueueDeclare
 
+from ..exceptions import ChannelException, PreconditionFailed
 from ..transport.steps import TRANSPORT_ERRORS, MaybeAwaitable, resolve
 from .channel import ChannelLifecycle
 from .reconnect import Backoff
@@ -80,13 +81,24 @@ async def _restart_available(
 ) -> None:
     consumers = channel.consumers
     for tag, consumer in list(consumers.missing.items()):
-        if consumer.was_cancelled:
+        only_waits = consumer.was_cancelled and not channel.outlives_its_queue(tag, consumer)
+        if only_waits:
             error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
         else:
-            error = await channel.rejection_of(*topology.declarations_of(consumer.queue))
+            error = await _declare_again(channel, topology.declarations_of(consumer.queue))
         if error is None and consumers.activate(tag):
             await channel.restart_consumer(tag)
-        elif error and consumer.was_cancelled and not is_queue_unavailable(error):
+        elif error and only_waits and not is_queue_unavailable(error):
             logger.warning("the consumer of queue %r has ended: %s", consumer.queue, error)
             consumers.drop(tag)
             on_dropped()
+
+
+async def _declare_again(
+    channel: ChannelLifecycle, methods: list[MethodRecord]
+) -> ChannelException | None:
+    """Declare and bind a queue, which another program may have recreated with other arguments."""
+    error = await channel.rejection_of(*methods)
+    if isinstance(error, PreconditionFailed) and error.method == "queue.declare":
+        return await channel.rejection_of(*methods[1:])
+    return error

@@ -10,7 +10,7 @@ class RecoveryPolicy:
     """How a client treats its channels and consumers after an error or a reconnect."""
 
     errors_end_consumers: bool
-    """Whether a channel error ends the channel's consumers. If not, they restart with it."""
+    """Whether a channel error ends each consumer unless it `resumes`. If not, all restart."""
     waits_for_missing_queues: bool
     """Whether a consumer that cannot be restarted waits for its queue. If not, it is cancelled,
     unless the queue's cluster node is down.

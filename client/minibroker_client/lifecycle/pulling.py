@@ -11,11 +11,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.signals import suppress_errors
 from minibroker.jobs.features import STAND_IN, features_of
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 from minibroker.wire.properties import PSEUDO_QUEUE
 
+from ..exceptions import PrefetchRequired
 from ..transport.base import SHARED_BUFFER
+from ..transport.steps import TRANSPORT_ERRORS
+from .declarations import SINGLE_ACTIVE, SideChannel
 
 if TYPE_CHECKING:
     from .channel import ChannelLifecycle
@@ -23,6 +27,8 @@ if TYPE_CHECKING:
     from .deliveries import BufferedMessage
 
 ONE_AT_A_TIME = (BasicQos(0, 1, False),)
+STALL_INTERVAL = 0.5
+"""Seconds after which a waiting reader checks for ready messages, and then waits for one more."""
 
 
 def has_limit(prefetch: Prefetch) -> bool:
@@ -52,8 +58,30 @@ def is_prefetching_harmless(name: str, queue: QueueDeclare | None, exclusive: bo
         return name == PSEUDO_QUEUE
     kind = queue.arguments.get("x-queue-type")
     is_classic = kind == "classic" or queue.auto_delete or not queue.durable
-    is_only_reader = exclusive or bool(queue.arguments.get("x-single-active-consumer"))
-    return is_private(queue) or kind == "stream" or (is_classic and is_only_reader)
+    is_alone = is_classic and is_only_reader(queue, exclusive)
+    return is_private(queue) or kind == "stream" or is_alone
+
+
+def is_only_reader(queue: QueueDeclare | None, exclusive: bool = False) -> bool:
+    """Return whether a queue is known to deliver to only one consumer."""
+    return exclusive or (queue is not None and bool(queue.arguments.get(SINGLE_ACTIVE)))
+
+
+async def has_ready_messages(channel: ChannelLifecycle, queue: str) -> bool:
+    """Return whether a queue is known to have messages that it has not delivered."""
+    with suppress_errors(*TRANSPORT_ERRORS):
+        async with SideChannel(channel.source) as side:
+            return bool((await side.call(QueueDeclare(queue, passive=True))).message_count)
+    return False
+
+
+def stall_error(queue: str) -> PrefetchRequired:
+    """Build the error for a reader that waits beside ready messages."""
+    return PrefetchRequired(
+        f"queue {queue!r} delivers no further message to its single active or exclusive consumer "
+        "until the previous one is settled. To hold several messages, call qos on the channel "
+        "before the first read, with their number as prefetch_count"
+    )
 
 
 class SingleConsumers:
@@ -62,7 +90,7 @@ class SingleConsumers:
     There is usually one. It delivers nothing while its message is unacked, so a reader that is
     asked for another message adds a second consumer. After the next delivery, only the consumer
     that made it is kept. The queue is therefore never without a consumer, and a single active
-    consumer keeps its place.
+    consumer keeps its place. Its second consumer receives nothing, however: see `may_stall`.
     """
 
     def __init__(self) -> None:
@@ -93,6 +121,16 @@ class SingleConsumers:
             if message is not None and message.acknowledged and not channel.transaction.enabled:
                 return True
         return False
+
+    def may_stall(self, channel: ChannelLifecycle, queue: str, exclusive: bool = False) -> bool:
+        """Return whether the next message may depend on a consumer that the queue will not serve.
+
+        A queue that the connection has not declared may have a single active consumer too.
+        """
+        if len(self.tags) == 1 and self.can_deliver(channel):
+            return False
+        declared = channel.declaration_of(queue)
+        return is_only_reader(declared, exclusive) or (declared is None and not channel.is_backend)
 
     def take_surplus(self) -> list[str]:
         """Remove and return the tags of the consumers that a delivery has made unnecessary."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from functools import partial
 from typing import Any, Protocol
 
 from ..settings.parameters import Parameters
@@ -54,10 +53,6 @@ class Tracer(Protocol):
     def trace_callback(self, callback: Callable[[Any], object]) -> Callable[[Any], object]:
         """Wrap an asyncio consumer's callback, which may return an awaitable."""
         ...
-
-
-class Untraced(partial[object]):
-    """A consumer callback that `trace_callback` skips, because it only queues the message."""
 
 
 tracer: Tracer | None = None

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import cache
 from importlib import import_module
+from io import BytesIO, StringIO
 from typing import Any
 
 from minibroker.common.extras import install_command
@@ -72,9 +73,8 @@ def _yaml_encode(data: Any) -> str:
 
 
 def _yaml_decode(data: Any) -> Any:
-    # PyYAML treats anything other than str and bytes as a file object.
-    text = data if isinstance(data, (str, bytes)) else bytes(data)
-    return _package("yaml").safe_load(text)
+    # Given a file object, PyYAML does not quote the body in its errors, which are logged.
+    return _package("yaml").safe_load(StringIO(data) if isinstance(data, str) else BytesIO(data))
 
 
 def _pickle_encode(data: Any) -> bytes:

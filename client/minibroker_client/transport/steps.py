@@ -64,6 +64,11 @@ class ChannelIO(ChannelExtras, Protocol):
         """The number of publishes whose confirm has not been read."""
         ...
 
+    @property
+    def highest_tag(self) -> int:
+        """The highest delivery tag so far."""
+        ...
+
     def continue_delivery_tags(self, lost: Self) -> MaybeAwaitable[None]:
         """Continue the delivery tags of the channel that this one replaces."""
         ...

@@ -82,18 +82,13 @@ def test_an_unknown_delivery_tag_is_reported_once(client, reopening, channel):
     assert channel.declare_queue("q", passive=True).queue == "q"
 
 
-def test_consumers_end_or_restart_according_to_the_policy(client, endpoint, reopening, channel):
+def test_consumers_restart_without_any_call(endpoint, reopening, channel):
     got, cancelled = [], []
-    tag = channel.consume("q", acking(got), on_cancel=cancelled.append)
+    channel.consume("q", acking(got), on_cancel=cancelled.append)
     cause_error(channel)
-    if client.policy.errors_end_consumers:
-        reopening.run_until(lambda: cancelled)
-        assert cancelled == [tag]
-        assert channel.declare_queue("q", passive=True).consumer_count == 0
-    else:
-        endpoint.fill("q", [b"1"])
-        reopening.run_until(lambda: got)
-        assert (got, cancelled) == ([b"1"], [])
+    endpoint.fill("q", [b"1"])
+    reopening.run_until(lambda: got)
+    assert (got, cancelled) == ([b"1"], [])
 
 
 def test_unacked_messages_are_redelivered_and_a_late_ack_fails(
@@ -104,8 +99,8 @@ def test_unacked_messages_are_redelivered_and_a_late_ack_fails(
     channel.consume("q", got.append)
     reopening.run_until(lambda: got)
     cause_error(channel)
-    if client.policy.errors_end_consumers:
-        channel.consume("q", got.append)
+    if not client.reopens_channels:
+        channel.declare_queue("q", passive=True)
     with pytest.raises(LeaseLost):
         reopening.settle(got[0].ack)
     reopening.run_until(lambda: len(got) == 2)

@@ -6,7 +6,7 @@ The blocking reader is a `SimpleQueue` or `itermessages`, and the asyncio reader
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 
 import pytest
@@ -15,8 +15,10 @@ from minibroker import Broker
 from minibroker.testing import TestBroker
 from minibroker_client import Connection, Queue
 from minibroker_client.aio import pulling
+from minibroker_client.blocking import pulling as blocking_pulling
 from minibroker_client.common import drain_consumer
-from minibroker_client.exceptions import ConsumerCancelled
+from minibroker_client.exceptions import ConsumerCancelled, PrefetchRequired
+from minibroker_client.lifecycle.pulling import has_ready_messages
 
 from ..contract.clients import CLIENTS
 from ..contract.endpoints import QUICK_TRANSPORTS, TRANSPORTS, ProxiedEndpoint, open_endpoint
@@ -52,6 +54,12 @@ def client(request, endpoint):
     client = CLIENTS[request.param]()
     yield client
     client.close()
+
+
+@pytest.fixture
+def quick_stall_check(monkeypatch):
+    for module in pulling, blocking_pulling:
+        monkeypatch.setattr(module, "STALL_INTERVAL", 0.01)
 
 
 def open_queue(client, endpoint, **options):
@@ -193,14 +201,76 @@ def test_a_queue_that_needs_a_consumer_keeps_one(client, endpoint, options):
 
 @BROKERS
 def test_a_single_active_consumer_keeps_its_place(client, endpoint):
-    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE)
-    endpoint.fill("q", BODIES)
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE | QUORUM)
+    endpoint.fill("q", BODIES[:1])
     with channel.reader("q") as reader:
         first = reader.read()
         endpoint.observer.consume("q", lambda _: None)
         second = client.start(reader.read.args[0])
-        client.run_until(lambda: endpoint.consumer_count("q") == 3)
+        client.run_until(lambda: len(channel.lifecycle.consumers.active) == 2)
         client.call(first.ack)
+        channel.publish("", "q", BODIES[1])
+        assert client.result(second).body == BODIES[1]
+
+
+@BROKERS
+def test_a_single_active_consumer_of_a_classic_queue_can_hold_several_messages(client, endpoint):
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE)
+    endpoint.fill("q", BODIES)
+    with channel.reader("q") as reader:
+        assert [reader.read().body for _ in range(3)] == BODIES[:3]
+
+
+@BROKERS
+@pytest.mark.usefixtures("quick_stall_check")
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_single_active_consumer_that_cannot_hold_more_names_qos(client, endpoint, is_declared):
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE | QUORUM)
+    if not is_declared:
+        channel = client.connect(endpoint).channel()
+    endpoint.fill("q", BODIES)
+    with channel.reader("q", arguments=SINGLE_ACTIVE | QUORUM) as reader:
+        reader.read()
+        with pytest.raises(PrefetchRequired, match="qos"):
+            reader.read()
+
+
+@ONLY_ASYNCIO
+@pytest.mark.usefixtures("quick_stall_check")
+@pytest.mark.parametrize("endpoint", QUICK_TRANSPORTS, indirect=True)
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_an_exclusive_iterator_holds_several_messages_or_names_qos(client, endpoint, is_declared):
+    channel = open_queue(client, endpoint)
+    if not is_declared:
+        channel = client.connect(endpoint).channel()
+    endpoint.fill("q", BODIES)
+
+    async def read_three():
+        async with (await channel.real.get_queue("q")).iterator(exclusive=True) as messages:
+            return [(await anext(messages)).body for _ in range(3)]
+
+    with nullcontext() if is_declared else pytest.raises(PrefetchRequired, match="qos"):
+        assert client.call(read_three) == BODIES[:3]
+
+
+@BROKERS
+@pytest.mark.usefixtures("quick_stall_check")
+def test_a_reader_that_holds_a_message_may_wait_for_an_empty_queue(client, endpoint, monkeypatch):
+    checks = []
+
+    async def count_checks(channel, queue):
+        checks.append(queue)
+        return await has_ready_messages(channel, queue)
+
+    for module in pulling, blocking_pulling:
+        monkeypatch.setattr(module, "has_ready_messages", count_checks)
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE | QUORUM)
+    endpoint.fill("q", BODIES[:1])
+    with channel.reader("q") as reader:
+        first, second = reader.read(), client.start(reader.read.args[0])
+        client.run_until(lambda: len(checks) > 2)
+        client.call(first.ack)
+        channel.publish("", "q", BODIES[1])
         assert client.result(second).body == BODIES[1]
 
 

@@ -16,7 +16,7 @@ from ...support.tracing import run_traced
 class FakeChannel:
     """A transport channel that records the calls that it receives."""
 
-    unconfirmed = 0
+    unconfirmed = highest_tag = 0
     socket_channel = None
 
     def __init__(self, connection, listener):
@@ -109,8 +109,8 @@ class FakeFacade:
     def _on_queue_gone(self, consumer_tag):
         pass
 
-    def _on_consumers_ended(self, callbacks, error):
-        self.ended_consumers += callbacks
+    def _on_consumers_ended(self, ended, error):
+        self.ended_consumers += ended
 
 
 def open_channel(connection, *queues, confirming=False):

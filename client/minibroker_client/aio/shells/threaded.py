@@ -77,6 +77,11 @@ class ThreadedChannel:
         """The number of publishes whose confirm has not been read."""
         return self.raw.unconfirmed
 
+    @property
+    def highest_tag(self) -> int:
+        """The highest delivery tag so far."""
+        return self.raw.highest_tag
+
     def properties(self, values: Mapping[str, Any]) -> PropertyValues:
         """Build a properties record for `publish`."""
         return self.raw.properties(values)

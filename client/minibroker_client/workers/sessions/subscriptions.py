@@ -11,7 +11,6 @@ from uuid import uuid4
 
 from ...aio.async_channel import Channel
 from ...aio.async_message import IncomingMessage
-from ...lifecycle.trace_hooks import Untraced
 from ...transport.base import Arguments
 from ...transport.declaration_scope import async_declaring
 from ...transport.steps import TRANSPORT_ERRORS
@@ -76,10 +75,10 @@ class Subscription:
     async def consume(self, session: Session, channel: Channel) -> None:
         """Start receiving messages on the consumer's channel, also after `cancel`."""
         cancelled = self._cancelled
-        self._tag = await channel.consume(
-            self._queue, Untraced(self.on_message, session),
-            tag=self.tag_prefix and self.tag_prefix + uuid4().hex,
-            arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
+        self._tag = await channel._start_consumer(
+            self._queue, partial(self.on_message, session),
+            self.tag_prefix and self.tag_prefix + uuid4().hex, False, False, self.arguments,
+            lambda _: cancelled.set(), channel._new_backlog(),
         )  # fmt: skip
 
     async def _watch(self, session: Session, channel: Channel) -> str:
