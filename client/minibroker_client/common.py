@@ -193,7 +193,7 @@ def drain_consumer(
         `(body, message)` for each message.
     """
     extra_callbacks, puller = list(callbacks or ()), Puller(consumer)
-    if consumer.on_message is None and puller.applies():
+    if consumer.on_message is None and puller.applies(timeout):
         messages = _pull(consumer, puller, limit, timeout)
     else:
         messages = _prefetch(consumer, limit, timeout)

@@ -14,7 +14,7 @@ from minibroker.common.publish_roles import hand_out
 from minibroker.common.signals import is_interrupt, reraise_interrupt
 
 from .channel import Channel, maybe_channel
-from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
+from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker, SerializationError
 from .lifecycle import trace_hooks
 from .lifecycle.consumers import has_delivery_limit
 from .lifecycle.deliveries import DeliveryBuffer
@@ -56,10 +56,11 @@ class Consumer:
             to true.
         callbacks: Functions called in order with `(body, message)` for each message. `body` is the
             decoded payload.
-        on_decode_error: Called with `(message, error)` if a message cannot be decoded. Without it,
-            the message is moved to `QUEUE.dead` or to its queue's dead-letter exchange, and then
+        on_decode_error: Called with `(message, error)` if a message cannot be decoded, and must
+            settle it. Without it, the message is moved to `QUEUE.dead` or rejected, and then
             `drain_events` raises the error.
-        on_message: Called with each undecoded message, instead of `callbacks`.
+        on_message: Called with each undecoded message, instead of `callbacks`. If it raises the
+            error of decoding `message.payload`, that is handled as above.
         accept: The content types or serializer names to decode. Any other content causes
             `ContentDisallowed`. By default, everything except pickle and YAML is decoded.
         prefetch_count: The prefetch limit. By default the channel's limit is unchanged.
@@ -351,19 +352,26 @@ class Consumer:
                         message._reraise_error()
                 except Exception as error:  # noqa: BLE001 -- reported or re-raised below
                     reraise_interrupt()
-                    message._queue = (queue or self._pulled_from).name
-                    self._handle_decode_error(message, error)
+                    self._handle_decode_error(message, queue, error)
                     return
                 if on_message is None:
                     self.receive(payload, message)
-                else:
+                    return
+                try:
                     on_message(message)
+                except SerializationError as error:
+                    if message.acknowledged or not message._is_undecodable(error):
+                        raise
+                    self._handle_decode_error(message, queue, error)
             finally:
                 channel._in_callback = before
 
         return receive
 
-    def _handle_decode_error(self, message: ReceivedMessage, error: Exception) -> None:
+    def _handle_decode_error(
+        self, message: ReceivedMessage, queue: Queue | None, error: Exception
+    ) -> None:
+        message._queue = (queue or self._pulled_from).name
         if self.on_decode_error is not None:
             self.on_decode_error(message, error)
             return

@@ -408,6 +408,16 @@ class ReceivedMessage(Message):
             return False
         return channel._directory_id == directory_id
 
+    def _is_undecodable(self, error: BaseException) -> bool:
+        """Return whether an exception has come from decoding this message, and not another."""
+        if not isinstance(error, SerializationError):
+            return False
+        try:
+            self.decode()
+        except SerializationError:
+            return True
+        return False
+
     def _decode(self) -> Any:
         return (
             self._decode_as_sent()

@@ -28,11 +28,11 @@ from ..exceptions import (
 from ..exchange import Exchange as ExchangeDefinition
 from ..lifecycle import trace_hooks
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
-from ..lifecycle.consumers import CancelCallback, StartedConsumer, needs_lasting_consumer
+from ..lifecycle.consumers import CancelCallback, StartedConsumer
 from ..lifecycle.declarations import is_durable
 from ..lifecycle.named_queues import declared_destination, requires_queue
 from ..lifecycle.pulling import has_limit
-from ..lifecycle.slow_start import MIN_BACKLOG, SlowStart, needs_slow_start
+from ..lifecycle.slow_start import SlowStart
 from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..queue import Queue as QueueDefinition
@@ -47,7 +47,6 @@ from ..transport.base import (
     PropertyValues,
     Returned,
 )
-from ..transport.declaration_scope import async_declaring
 from ..transport.method_fields import body_bytes
 from ..transport.property_records import to_field_table
 from ..transport.publishes import default_mandatory, nack_error
@@ -56,7 +55,8 @@ from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator
 from .backlog import Backlog
-from .callbacks import ConsumerCallback, SlowStartCallback
+from .callbacks import plan_callback
+from .definitions import declare_exchange, declare_queue
 from .publish_gate import Content, PublishGate
 from .publish_timeout import PublishTimeout
 from .resuming import Resumer
@@ -67,7 +67,6 @@ if TYPE_CHECKING:
 
     from .async_connection import Connection
 
-MAX_PREFETCH = 0xFFFF
 ERRORS = (AMQPError, OSError)
 CONNECTION_ERRORS = (RecoverableConnectionError, OSError)
 """The errors of a call whose connection is lost or cannot be established."""
@@ -79,10 +78,9 @@ class Channel:
     Use it in `async with` to close it. As in AMQP, an error closes the channel that caused it.
 
     If the connection uses `recover`, the channel is restored after a reconnect with its consumers,
-    prefetch limit and confirm mode, and calls wait until that is done. With `recover`, a
-    channel that an error has closed is also reopened, with its callback consumers. Its iterators
-    raise the error. A publish in confirm mode reopens it even without `recover`, unless the channel
-    had consumers.
+    prefetch limit and confirm mode, and calls wait until that is done. A channel that an error has
+    closed is then also reopened with its callback consumers, while its iterators raise the error.
+    A publish in confirm mode reopens it even without `recover`, unless it had consumers.
 
     Args:
         connection: The connection that owns the channel.
@@ -333,28 +331,13 @@ class Channel:
             ResourceLocked: The queue is exclusive to another connection.
         """
         if isinstance(name, QueueDefinition):
-            _check_unset(name, durable is not None, passive, exclusive, auto_delete, arguments)
-            return await self._declare_definition(name)
+            options = durable is not None, passive, exclusive, auto_delete, arguments
+            return await declare_queue(self, name, any(options))
         durable = is_durable(durable, name, exclusive or auto_delete)
         declared: Declared = await self._call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Queue(self, declared)
-
-    async def _declare_definition(self, definition: QueueDefinition) -> Queue:
-        if definition.no_declare:
-            queue = await self.get_queue(definition.name)
-        else:
-            for exchange in definition._exchange_declarations():
-                await self._call(exchange)
-            queue = Queue(self, await self._call(definition._declaration()))
-            async with async_declaring():
-                for binding in definition._binding_methods(queue.name):
-                    await self._call(binding)
-            if definition.on_declared is not None:
-                definition.on_declared(*queue.declared)
-        queue._consumer_arguments = definition.consumer_arguments
-        return queue
 
     async def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
         self,
@@ -387,11 +370,8 @@ class Channel:
             PreconditionFailed: The exchange exists with different properties.
         """
         if isinstance(name, ExchangeDefinition):
-            is_set = type != "direct" or durable is not None
-            _check_unset(name, is_set, passive, auto_delete, internal, arguments)
-            if name._needs_declaring:
-                await self._call(name._declaration())
-            return Exchange(self, name.name)
+            flags = type != "direct", durable is not None, passive, auto_delete, internal
+            return await declare_exchange(self, name, any(flags) or bool(arguments))
         durable = is_durable(durable, name, auto_delete)
         await self._call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
@@ -766,33 +746,14 @@ class Channel:
             raise ValueError(f"limit must be at least 1, got {limit}")
         if trace_hooks.tracer is not None:
             callback = trace_hooks.tracer.trace_callback(callback)
-        prefetch, is_slow = await self._plan_prefetch(queue, no_ack, exclusive, limit)
-        handler: ConsumerCallback
-        if is_slow:
-            handler = slow = SlowStartCallback(self, callback)
-            callback, slow_start = slow.receive, slow.slow_start
-        else:
-            callback = handler = ConsumerCallback(self, callback, limit)
-            slow_start = None
+        handler = await plan_callback(self, queue, callback, limit, no_ack, exclusive)
         tag = await self._start_consumer(
-            queue, callback, tag, no_ack, exclusive, arguments, on_cancel, handler.backlog,
-            prefetch, slow_start, resumes=self._client._settings.recover,
+            queue, handler.receive, tag, no_ack, exclusive, arguments, on_cancel, handler.backlog,
+            handler.prefetch, handler.slow_start, resumes=self._client._settings.recover,
         )  # fmt: skip
         self._backlogs[tag] = handler.backlog
-        handler.on_started(prefetch)
+        handler.on_started()
         return tag
-
-    async def _plan_prefetch(
-        self, queue: str, no_ack: bool, exclusive: bool, limit: int | None
-    ) -> tuple[int, bool]:
-        """Return the client's own prefetch limit for a callback, and whether it starts slowly."""
-        if no_ack or has_limit(self._lifecycle.prefetch):
-            return 0, False
-        declared = self._lifecycle.declaration_of(queue)
-        if needs_slow_start(queue, await self._describe(queue, MIN_BACKLOG), declared is not None):
-            return min(limit or 1, MAX_PREFETCH), limit is None
-        may_restart = not (exclusive or needs_lasting_consumer(declared))
-        return min(limit or 0, MAX_PREFETCH) if may_restart else 0, False
 
     def _new_backlog(self) -> Backlog:
         """Create a backlog that takes part in the connection's flow control."""
@@ -890,21 +851,6 @@ class Channel:
         """Start a task that cancels a consumer and requeues its unread messages in order."""
         cancelling = self._lifecycle.cancel(tag, backlog, dispatch)
         return self._client.undoing.start(cancelling, cancels_consumer=True)
-
-    async def _fail_consumers(self, queue: str, error: Exception) -> None:
-        """End the channel's consumers of a queue, and pass them the reason."""
-        consumers = self._lifecycle.consumers
-        for iterator in [each for each in list(self.iterators) if each._queue.name == queue]:
-            await iterator._fail(error)
-        for tag in consumers.tags_of(queue):
-            if (backlog := self._backlogs.pop(tag, None)) is None:
-                continue
-            on_cancel = consumers.cancel_callbacks.pop(tag, None)
-            await self._client.undoing.end_of(self._stop_consumer(tag, backlog))
-            if on_cancel is None:
-                self._client._lifecycle.on_consumer_failed(queue, error)
-            else:
-                self._client._loop.call_soon(on_cancel, tag)
 
     def _pause(self, tag: str) -> bool:
         """Cancel a consumer at the broker until `_resume`. Returns `False` if that is not safe."""
@@ -1095,11 +1041,6 @@ class Channel:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-def _check_unset(definition: object, *options: object) -> None:
-    if any(options):
-        raise TypeError(f"{definition!r} describes itself: pass its options to its constructor")
 
 
 async def _second_of(replies: tuple[MaybeAwaitable[Any], ...]) -> Any:

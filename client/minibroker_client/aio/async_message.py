@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from minibroker.common.interrupts import uninterruptible_if_embedded
 from minibroker.jobs.headers import ORIGINAL_KEY, ORIGINAL_QUEUE
@@ -57,6 +58,10 @@ class IncomingMessage(ReceivedMessage):
 
     _source: tuple[str, QueueDeclare | None] = "", None
     """The message's queue, and the connection's declaration of it when reading began."""
+    _callback: asyncio.Future[Any] | None = None
+    """The task of the consumer's callback that has received the message."""
+    _was_cancelled = False
+    """Whether a `process` block was cancelled, and has left the message to the callback's end."""
     _has_failed = False
     """Whether `_settle_failure` has been called."""
 
@@ -211,6 +216,10 @@ class IncomingMessage(ReceivedMessage):
         ignore_processed = ignore_processed or isinstance(self, SettledMessage)
         return ProcessBlock(self, requeue, reject_on_redelivered, ignore_processed)
 
+    def _requeue_if_held(self) -> None:
+        if self._is_unsettled and self.channel._lifecycle.holds(self._delivery):
+            self.requeue()
+
     async def _settle_failure(self, error: Exception) -> None:
         """Keep or reject the message, after the application has failed to process it."""
         self._has_failed = True
@@ -241,6 +250,12 @@ class ProcessBlock:
     reject_on_redelivered: bool
     ignore_processed: bool
 
+    @property
+    def _is_in_callback(self) -> bool:
+        """Whether the consumer will settle the message by the outcome of its callback."""
+        callback = self.message._callback
+        return self.requeue is None and callback is not None and not callback.done()
+
     async def __aenter__(self) -> IncomingMessage:
         return self.message
 
@@ -251,6 +266,8 @@ class ProcessBlock:
         try:
             if error is None:
                 await message.ack()
+            elif isinstance(error, asyncio.CancelledError) and self._is_in_callback:
+                message._was_cancelled = True  # a timeout around the block turns it into a failure
             elif not isinstance(error, Exception):  # an interruption is not the message's fault
                 message.reject(requeue=True)
             elif self.requeue is None and not message.acknowledged:

@@ -345,6 +345,8 @@ class QueueIterator:
                 self._wake(1)  # pass the message on to the next waiting task
             elif waiter in self._waiters:
                 self._waiters.remove(waiter)
+            if self._puller is not None:
+                self._puller.on_wait_ended()
             raise
 
     def _on_message(self, message: IncomingMessage) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ..dead_lettering.keeping import Fate, Keeper, decide
-from ..exceptions import EncodeError, MessageNotKept, SerializationError
+from ..exceptions import MessageNotKept
 from ..transport.steps import ChannelSource
 
 if TYPE_CHECKING:
@@ -56,21 +56,17 @@ class AsyncKeeper:
     async def settle(self, message: IncomingMessage, error: BaseException) -> None:
         """Keep or reject a message. If it cannot be kept, end its consumer and requeue it."""
         channel, delivery, (queue, declared) = message.channel, message._delivery, message._source
-        fate = decide(
-            channel._lifecycle, delivery, queue, declared, _is_undecodable(message, error)
-        )
+        fate = decide(channel._lifecycle, delivery, queue, declared, message._is_undecodable(error))
         try:
             if fate is Fate.KEEP:
                 async with self._lock:
                     await self._keeper.keep(channel._lifecycle, delivery, queue, error)
         except MessageNotKept as failure:
-            await channel._fail_consumers(queue, failure)  # first, or they would receive it again
-            if message._is_unsettled:
-                await message.requeue()
+            await _fail_consumers(channel, queue, failure)  # first, or they would receive it again
+            message._requeue_if_held()
             raise
         except asyncio.CancelledError:
-            if message._is_unsettled and channel._lifecycle.holds(delivery):
-                message.requeue()
+            message._requeue_if_held()
             raise
         if fate is not Fate.LEAVE and message._is_unsettled:
             await (message.reject() if fate is Fate.REJECT else message.ack())
@@ -80,6 +76,17 @@ class AsyncKeeper:
         await self._keeper.close()
 
 
-def _is_undecodable(message: IncomingMessage, error: BaseException) -> bool:
-    is_decoding = isinstance(error, SerializationError) and not isinstance(error, EncodeError)
-    return is_decoding and "payload" not in vars(message)
+async def _fail_consumers(channel: Channel, queue: str, error: Exception) -> None:
+    """End the channel's consumers of a queue, and pass them the reason."""
+    consumers = channel._lifecycle.consumers
+    for iterator in [each for each in list(channel.iterators) if each._queue.name == queue]:
+        await iterator._fail(error)
+    for tag in consumers.tags_of(queue):
+        if (backlog := channel._backlogs.pop(tag, None)) is None:
+            continue
+        on_cancel = consumers.cancel_callbacks.pop(tag, None)
+        await channel._client.undoing.end_of(channel._stop_consumer(tag, backlog))
+        if on_cancel is None:
+            channel._client._lifecycle.on_consumer_failed(queue, error)
+        else:
+            channel._client._loop.call_soon(on_cancel, tag)

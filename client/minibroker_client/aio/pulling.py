@@ -72,6 +72,7 @@ class AsyncPuller:
         self._is_limited_by_application = False
         self._timer: asyncio.TimerHandle | None = None
         self._watching: asyncio.Task[None] | None = None
+        self._is_stalled = False
         declared = channel._client._topology.queues.get(queue)
         self.keeps_consumer = (
             exclusive
@@ -106,28 +107,34 @@ class AsyncPuller:
             # The ack has fetched the next message, and no cancel has to run before its reader.
             channel._client._dispatch()
 
+    def _may_stall(self) -> bool:
+        return self.consumers.may_stall(self._channel._lifecycle, self._queue, self._is_exclusive)
+
     def _watch_for_stall(self) -> None:
-        lifecycle = self._channel._lifecycle
-        may_stall = self.consumers.may_stall(lifecycle, self._queue, self._is_exclusive)
-        if may_stall and self._watching is None:
+        if self._watching is None and self._may_stall():
             self._watching = self._loop.create_task(self._report_stall())
 
     async def _report_stall(self) -> None:
         """Fail the iterator if it waits beside ready messages. A delivery cancels this."""
-        channel, was_stalled = self._channel, False
-        while True:
+        channel = self._channel
+        await asyncio.sleep(STALL_INTERVAL / 10)  # before a batch's own timeout ends the wait
+        while not self._is_stalled:
+            if self.starting is None and self._is_awaited() and self._may_stall():
+                check = has_ready_messages(channel._lifecycle, self._queue)
+                self._is_stalled = await channel._client.undoing.finish(check)
             await asyncio.sleep(STALL_INTERVAL)
-            if was_stalled and self._is_awaited():
-                self._notify(stall_error(self._queue))
-                return
-            was_stalled = self._is_awaited() and await channel._client.undoing.finish(
-                has_ready_messages(channel._lifecycle, self._queue)
-            )
+        self.on_wait_ended()
+        self._stop_watching()
+
+    def on_wait_ended(self) -> None:
+        """Fail the iterator if nothing has arrived since the queue was seen to have messages."""
+        if self._is_stalled and self._may_stall():
+            self._notify(stall_error(self._queue))
 
     def _stop_watching(self) -> None:
         if self._watching is not None:
             self._watching.cancel()
-            self._watching = None
+            self._watching, self._is_stalled = None, False
 
     async def start_consumer(self) -> None:
         """Start a consumer. It has the channel's prefetch limit, if one has been set meanwhile."""

@@ -16,6 +16,7 @@ from ..lifecycle.consumers import StartedConsumer, change_prefetch
 from ..lifecycle.declarations import QUEUE_TYPE
 from ..lifecycle.deliveries import BufferedMessage
 from ..lifecycle.pulling import has_limit
+from ..lifecycle.restarting import end_slow_start
 from ..lifecycle.slow_start import MIN_BACKLOG, SlowStart, needs_slow_start
 from ..message import returned_error
 from ..transport.base import Arguments, ClientChannel, Delivery, Returned, own_tag
@@ -77,7 +78,7 @@ class BlockingChannelLifecycle(ChannelLifecycle):
         """End a slow start for a new message, or have the next `drain_events` continue it."""
         if not delivery.redelivered and delivery.consumer is not None:
             with ReplyDeadline(0):
-                run(self.end_slow_start(own_tag(delivery.consumer.tag)))
+                run(end_slow_start(self, own_tag(delivery.consumer.tag)))
         if not slow_start.is_over:
             slow_start.latest = message
             self.session.on_consumers_interrupted()

@@ -34,6 +34,7 @@ from ..lifecycle.reconnect import (
     reconnect,
 )
 from ..lifecycle.recovery import ExclusiveQueueLocked
+from ..lifecycle.restarting import continue_slow_start
 from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
 from ..transport.base import Address, ClientConnection, Transport
 from ..transport.deadlines import ReplyDeadline, current_deadline, time_until
@@ -547,7 +548,7 @@ class Engine:
         """Let slowly starting consumers take more. Returns whether a callback has run meanwhile."""
         with ReplyDeadline(timeout):
             return any(
-                run(channel.continue_slow_start(tag))
+                run(continue_slow_start(channel, tag))
                 for channel in lifecycle.channels()
                 for tag in list(channel.consumers.active)
             )

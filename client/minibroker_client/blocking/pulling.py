@@ -136,11 +136,12 @@ class Puller:
         self._ignores_prefetch = self._protects_quorum and all(quorum)
         self._names = set(queues)  # last, so that an interrupted call is repeated
 
-    def applies(self) -> bool:
+    def applies(self, timeout: float | None) -> bool:
         """Return whether to use `pull`, instead of starting the consumer and prefetching."""
         consumer = self._consumer
         if consumer._queues.keys() != self._names:
-            self._sort_queues()
+            with ReplyDeadline(timeout):
+                self._sort_queues()
         if consumer._active or self._may_prefetch:
             return False
         prefetch = self._channel._lifecycle.prefetch
@@ -161,7 +162,7 @@ class Puller:
             channel = self._update_receiver(no_ack)
         lifecycle, buffer = channel._lifecycle, consumer._buffer
         is_usual = not (lifecycle.prefetch or consumer._active or self._may_prefetch)
-        if not ((is_usual and consumer._queues.keys() == self._names) or self.applies()):
+        if not ((is_usual and consumer._queues.keys() == self._names) or self.applies(timeout)):
             return None
         end = deadline = None if timeout is None or self._in_process else monotonic() + timeout
         while not buffer:
@@ -299,20 +300,23 @@ class Puller:
             PrefetchRequired: A queue withholds its messages, because an earlier one is unsettled.
         """
         lifecycle = self._channel._lifecycle
-        suspects = [
-            str(name) for name, kept in self._kept.items() if kept.may_stall(lifecycle, str(name))
-        ]
-        while suspects:
+        while self._kept and self._may_stall():
             check_at = monotonic() + STALL_INTERVAL
             if self._drain(check_at if end is None else min(end, check_at), tags, arrived):
                 return True
             with ReplyDeadline(0):
-                stalled = [each for each in suspects if run(has_ready_messages(lifecycle, each))]
+                stalled = [
+                    each for each in self._may_stall() if run(has_ready_messages(lifecycle, each))
+                ]
             if stalled and not self._drain(monotonic() + STALL_INTERVAL, tags, arrived):
                 raise stall_error(stalled[0])
             if time_until(end) == 0:
                 break
         return self._drain(end, tags, arrived)
+
+    def _may_stall(self) -> list[str]:
+        lifecycle, kept = self._channel._lifecycle, self._kept
+        return [str(name) for name, each in kept.items() if each.may_stall(lifecycle, str(name))]
 
     def _drain(self, end: float | None, tags: list[str], arrived: list[Arrival]) -> bool:
         channel, buffer = self._channel, self._consumer._buffer

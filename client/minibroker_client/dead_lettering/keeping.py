@@ -19,7 +19,7 @@ from minibroker.common.signals import reraise_interrupt, suppress_errors
 from minibroker.jobs.names import dead_queue
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 
-from ..exceptions import LeaseLost, MessageNotKept
+from ..exceptions import LeaseLost, MessageNotKept, PublisherBlocked
 from ..lifecycle.channel import ChannelLifecycle
 from ..lifecycle.consumers import is_quorum
 from ..lifecycle.declarations import DEAD_LETTER_EXCHANGE, QUEUE_TYPE, SideChannel
@@ -58,11 +58,22 @@ def decide(
     elif declared.arguments.get(QUEUE_TYPE) == "stream":
         return Fate.ACK
     elif declared.exclusive or declared.auto_delete or not declared.queue:
-        return Fate.REJECT
+        return _reject(queue, declared)
     elif DEAD_LETTER_EXCHANGE not in declared.arguments:
         return Fate.KEEP
     # No number of retries makes a body valid.
-    return Fate.KEEP if is_undecodable and _was_rejected_by(queue, delivery) else Fate.REJECT
+    if is_undecodable and _was_rejected_by(queue, delivery):
+        return Fate.KEEP
+    return _reject(queue, declared)
+
+
+def _reject(queue: str, declared: QueueDeclare | None) -> Fate:
+    if declared is None or DEAD_LETTER_EXCHANGE not in declared.arguments:
+        logger.warning(
+            "rejecting a failed message from %r, which drops it unless that queue has a "
+            "dead-letter exchange", queue,
+        )  # fmt: skip
+    return Fate.REJECT
 
 
 def _was_rejected_by(queue: str, delivery: Delivery) -> bool:
@@ -123,7 +134,7 @@ class Keeper:
             except ERRORS as cause:
                 reraise_interrupt()
                 await self.close()
-                if is_last:
+                if is_last or isinstance(cause, TimeoutError | PublisherBlocked):
                     await _notice_outage(channel)
                     _check_lease(channel, delivery)
                     raise MessageNotKept(

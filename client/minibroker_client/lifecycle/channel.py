@@ -16,7 +16,6 @@ from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, NotFound, RecoverableConnectionError
 from ..transport.base import Arguments, Delivery
-from ..transport.deadlines import ReplyDeadline
 from ..transport.declaration_scope import without_waiting
 from ..transport.publishes import PublishTracker
 from ..transport.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
@@ -27,7 +26,6 @@ from .consumers import (
     StartedConsumer,
     change_prefetch,
     describe_cancellation,
-    stop_consumer,
 )
 from .declarations import SideChannel, describe_queue, has_default_type
 from .deliveries import DeliveryBuffer
@@ -380,44 +378,6 @@ class ChannelLifecycle:
             self.suspend_consumer(tag)
         else:
             self.on_cancelled(tag)
-
-    async def change_limit(self, tag: str, limit: int) -> bool:
-        """Restart an active consumer with a prefetch limit that ignores its unacked messages.
-
-        Returns:
-            Whether its callback has received a message that was in transit.
-        """
-        if self.transport.closed or (consumer := self.consumers.active.pop(tag, None)) is None:
-            return False
-        self.consumers.paused[tag], consumer.limit, has_dispatched = consumer, limit, False
-
-        def dispatch(delivery: Delivery) -> None:
-            nonlocal has_dispatched
-            has_dispatched = True
-            with ReplyDeadline(None):
-                consumer.callback(delivery)
-
-        try:
-            await stop_consumer(self.transport, consumer.broker_tag(tag), dispatch, False, None)
-        finally:
-            consumer.restarts += 1
-            await self.resume_consumer(tag)
-        return has_dispatched
-
-    async def end_slow_start(self, tag: str) -> None:
-        """Remove the limit of a consumer that has received a new message. See `SlowStart`."""
-        consumer = self.consumers.active.get(tag)
-        if consumer is not None and consumer.slow_start is not None:
-            consumer.slow_start.is_over = True
-            await self.change_limit(tag, 0)
-
-    async def continue_slow_start(self, tag: str) -> bool:
-        """Let a consumer take one more message if it needs room. Returns as `change_limit` does."""
-        consumer = self.consumers.active.get(tag)
-        slow_start = None if consumer is None else consumer.slow_start
-        if slow_start is None or not slow_start.needs_room(self.transaction.enabled):
-            return False
-        return await self.change_limit(tag, 1)
 
     def on_cancelled(self, tag: str) -> None:
         """End a consumer that the broker has cancelled, or let it wait for its queue."""

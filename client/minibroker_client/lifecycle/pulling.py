@@ -123,11 +123,11 @@ class SingleConsumers:
         return False
 
     def may_stall(self, channel: ChannelLifecycle, queue: str, exclusive: bool = False) -> bool:
-        """Return whether the next message may depend on a consumer that the queue will not serve.
+        """Return whether an unsettled message may keep the queue from delivering the next one.
 
         A queue that the connection has not declared may have a single active consumer too.
         """
-        if len(self.tags) == 1 and self.can_deliver(channel):
+        if not any(_is_held(channel, each) for each in self._delivered.values()):
             return False
         declared = channel.declaration_of(queue)
         return is_only_reader(declared, exclusive) or (declared is None and not channel.is_backend)
@@ -146,3 +146,9 @@ class SingleConsumers:
         tags, self.tags = self.tags, []
         self._delivered.clear()
         return tags
+
+
+def _is_held(channel: ChannelLifecycle, message: BufferedMessage | None) -> bool:
+    if message is None or (message.acknowledged and not channel.transaction.enabled):
+        return False
+    return channel.holds(message._delivery)

@@ -25,7 +25,7 @@ MIN_BACKLOG = 2
 
 @dataclass(slots=True, eq=False)
 class SlowStart:
-    """The state of one consumer, which its client acts on with `ChannelLifecycle.change_limit`."""
+    """The state of one consumer, which its client acts on with the functions of `restarting`."""
 
     is_over: bool = False
     latest: BufferedMessage | None = None

@@ -76,15 +76,18 @@ def with_simple_queue(target, queue):
     return handled
 
 
-def with_mixin(target, queue):
+def with_mixin(target, queue, decodes_itself=False):
     handled = []
+    callbacks = {"callbacks": [partial(handle, handled)]}
+    if decodes_itself:
+        callbacks = {"on_message": lambda message: handle(handled, message.payload, message)}
 
     class Service(ConsumerMixin):
         connection = connect(target)
         should_stop = property(lambda _: bool(handled))
 
         def get_consumers(self, consumer, _channel):
-            return [consumer(queue, callbacks=[partial(handle, handled)], prefetch_count=1)]
+            return [consumer(queue, prefetch_count=1, **callbacks)]
 
     Service().run()
     return handled
@@ -149,7 +152,12 @@ async def with_function(queue, handled):
     await queue.consume(lambda message: handle(handled, message.payload, message))
 
 
-BLOCKING = {"Consumer": with_consumer, "SimpleQueue": with_simple_queue, "mixin": with_mixin}
+BLOCKING = {
+    "Consumer": with_consumer,
+    "SimpleQueue": with_simple_queue,
+    "mixin": with_mixin,
+    "on_message": partial(with_mixin, decodes_itself=True),
+}
 ASYNCIO = {
     "loop": with_loop, "get": with_get, "process in callback": with_processing_callback,
     "coroutine": with_coroutine, "function": with_function,
@@ -205,10 +213,11 @@ def test_a_dead_letter_exchange_receives_the_message_instead(endpoint, way):
 
 @ON_BROKERS
 @EACH_CLIENT
-def test_a_queue_that_is_declared_elsewhere_decides_for_itself(endpoint, way):
+def test_a_queue_that_is_declared_elsewhere_decides_for_itself(endpoint, way, caplog):
     endpoint.observer.declare_queue("failed")
     fill(endpoint.observer, Queue("q", **TO_FAILED))
     assert WAYS[way](endpoint, Queue("q", no_declare=True)) == [7]
+    assert "rejecting a failed message from 'q'" in caplog.text
     assert endpoint.take_all("failed") == [SECRET]
 
 
@@ -304,6 +313,43 @@ class TestAsyncio:
         endpoint.fill("q", [b"1"])
         with pytest.raises(LookupError):
             client.run_until(lambda: False)
+        assert not endpoint.has_queue("q.dead")
+
+    def test_a_timeout_around_the_block_fails_its_callback(self, client, endpoint, channel):
+        async def time_out(message):
+            async with asyncio.timeout(0), message.process():
+                await asyncio.Event().wait()
+
+        endpoint.observer.declare_queue("q.dead")
+        endpoint.fill("q", [b"1"])
+        client.call(channel.real.consume, "q", time_out)
+        with pytest.raises(TimeoutError):
+            client.run_until(lambda: False)
+        client.run_until(lambda: endpoint.message_count("q.dead") == 1)
+
+    def test_a_cancellation_that_escapes_is_logged(self, client, endpoint, channel, caplog):
+        async def await_cancelled_future(_message):
+            (future := client.loop.create_future()).cancel()
+            await future
+
+        endpoint.fill("q", [b"1"])
+        client.call(channel.real.consume, "q", await_cancelled_future)
+        client.run_until(lambda: "queue 'q' has awaited something" in caplog.text)
+
+    def test_a_cancelled_callback_requeues_its_message(self, client, endpoint, channel):
+        tasks = []
+
+        async def wait(message):
+            async with message.process():
+                tasks.append(asyncio.current_task())
+                await asyncio.Event().wait()
+
+        endpoint.fill("q", [b"1"])
+        tag = client.call(channel.real.consume, "q", wait)
+        client.run_until(lambda: tasks)
+        channel.cancel(tag)
+        tasks[0].cancel()
+        client.run_until(lambda: endpoint.message_count("q") == 1)
         assert not endpoint.has_queue("q.dead")
 
     def test_a_message_that_the_broker_has_requeued_is_not_copied(

@@ -20,6 +20,7 @@ from minibroker_client.common import drain_consumer
 from minibroker_client.exceptions import ConsumerCancelled, PrefetchRequired
 from minibroker_client.lifecycle.pulling import has_ready_messages
 
+from ...support.waiting import async_wait_until
 from ..contract.clients import CLIENTS
 from ..contract.endpoints import QUICK_TRANSPORTS, TRANSPORTS, ProxiedEndpoint, open_endpoint
 
@@ -251,6 +252,42 @@ def test_an_exclusive_iterator_holds_several_messages_or_names_qos(client, endpo
 
     with nullcontext() if is_declared else pytest.raises(PrefetchRequired, match="qos"):
         assert client.call(read_three) == BODIES[:3]
+
+
+@pytest.mark.usefixtures("quick_stall_check")
+@pytest.mark.parametrize("client", ["blocking"], indirect=True)
+@pytest.mark.parametrize("endpoint", QUICK_TRANSPORTS, indirect=True)
+def test_a_reader_that_an_outage_has_made_a_standby_only_waits(client, endpoint):
+    connection, jobs = client.connect(endpoint, recover=True), Queue("q")
+    jobs.queue_arguments = SINGLE_ACTIVE | QUORUM
+    with connection.real.SimpleQueue(jobs) as reader:
+        endpoint.fill("q", BODIES)
+        reader.get(timeout=30)
+        endpoint.observer.qos(1)
+        endpoint.observer.consume("q", lambda _: None)
+        connection.reconnect()
+        with pytest.raises(reader.Empty):
+            reader.get(timeout=0.001)
+
+
+@ONLY_ASYNCIO
+@pytest.mark.parametrize("endpoint", QUICK_TRANSPORTS, indirect=True)
+def test_a_wait_that_times_out_beside_ready_messages_fails_the_next(client, endpoint):
+    channel = open_queue(client, endpoint, arguments=SINGLE_ACTIVE | QUORUM)
+    endpoint.fill("q", BODIES)
+
+    async def read_until_cancelled():
+        async with (await channel.real.get_queue("q")).iterator() as messages:
+            await anext(messages)
+            waiting = asyncio.ensure_future(anext(messages))
+            await async_wait_until(lambda: messages._puller._is_stalled)
+            waiting.cancel()
+            await asyncio.wait([waiting])
+            async with asyncio.timeout(0):
+                await anext(messages)
+
+    with pytest.raises(PrefetchRequired):
+        client.call(read_until_cancelled)
 
 
 @BROKERS
