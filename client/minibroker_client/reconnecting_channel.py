@@ -68,8 +68,8 @@ class ReconnectingChannel(Channel):
         """Fetch a message like `Channel.get`."""
         return self._repeating(partial(super().get, queue, no_ack))
 
-    def consume(self, queue: str, callback: Callable[[Delivery], None], **options: Any) -> str:
-        """Start a consumer like `Channel.consume`. A lost ack does not end `drain_events`."""
+    def _consume(self, queue: str, callback: Callable[[Delivery], None], *options: Any) -> str:
+        """Start a consumer like `Channel._consume`. A lost ack does not end `drain_events`."""
 
         def deliver(delivery: Delivery) -> None:
             raw = self._transport
@@ -80,7 +80,7 @@ class ReconnectingChannel(Channel):
                     raise
                 logger.warning("%s", error)
 
-        return self._repeating(partial(super().consume, queue, deliver, **options))
+        return self._repeating(partial(super()._consume, queue, deliver, *options))
 
     def _stop_consumer(
         self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False

@@ -812,9 +812,16 @@ class Channel:
             async with self._changing_prefetch if default_prefetch else nullcontext():
                 is_limited = default_prefetch and not has_limit(lifecycle.prefetch)
                 consumer = lifecycle.new_consumer(
-                    queue, receive, no_ack, exclusive, arguments, (limit,) if is_limited else None
+                    queue,
+                    receive,
+                    no_ack,
+                    exclusive,
+                    arguments,
+                    (limit,) if is_limited else None,
+                    resumes=resumes,
                 )
-                consumer.resumes, consumer.slow_start = resumes, slow_start if is_limited else None
+                if slow_start is not None and is_limited:
+                    consumer.start_slowly(slow_start)
                 started: str = await self._request(
                     send_with_limit if is_limited else send,
                     lambda started: lifecycle.undo_consume(consumer, started, backlog),

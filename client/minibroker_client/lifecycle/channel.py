@@ -326,7 +326,7 @@ class ChannelLifecycle:
 
     # -- Consumers
 
-    def new_consumer(
+    def new_consumer(  # noqa: PLR0913 -- the fields of basic.consume
         self,
         queue: str,
         callback: Callable[[Delivery], None],
@@ -334,10 +334,14 @@ class ChannelLifecycle:
         exclusive: bool,
         arguments: Arguments,
         prefetch: Prefetch | None = None,
+        *,
+        resumes: bool = False,
     ) -> StartedConsumer:
         """Describe a consumer, by default with the channel's current prefetch limits."""
         limits = self.prefetch if prefetch is None else prefetch
-        consumer = StartedConsumer(queue, callback, no_ack, exclusive, arguments, limits)
+        consumer = StartedConsumer(
+            queue, callback, no_ack, exclusive, arguments, limits, resumes=resumes
+        )
         consumer.track_offsets(self._scope.topology)
         return consumer
 
