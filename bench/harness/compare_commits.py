@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .compare_commits_child import CASES, OUTBOX_CASES
+from .compare_commits_child import BACKLOG_CASES, CASES, OUTBOX_CASES
 from .race import Contender, Race, Result
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Version:
 
 def compare(revision: str, words: Iterable[str]) -> Iterator[Result]:
     """Yield this checkout's speedup over a commit, for each case that matches one of `words`."""
-    cases = [*CASES, *OUTBOX_CASES]
+    cases = [*CASES, *BACKLOG_CASES, *OUTBOX_CASES]
     wanted = [case for case in cases if not words or any(word in case for word in words)]
     with ExitStack() as stack:
         tree = Path(stack.enter_context(tempfile.TemporaryDirectory()))

@@ -166,6 +166,46 @@ def outbox(stack: ExitStack, url: str, directory: str | None, tasks: int) -> Wor
     return lambda number: runner.run(work(number))
 
 
+def backlog(stack: ExitStack, url: str, way: str, queue_type: str | None) -> Work:
+    """Return a workload in which a new consumer without a prefetch limit acks a backlog."""
+    arguments = {"x-queue-type": queue_type} if queue_type else {}
+    queue = Queue(new_queue().name, queue_arguments=arguments)
+    connection, runner = stack.enter_context(Connection(url)), stack.enter_context(asyncio.Runner())
+    producer, got = connection.Producer(routing_key=queue.name), []
+
+    def take(message: Any) -> None:
+        got.append(message.ack())
+
+    async def consume(number: int) -> None:
+        done = asyncio.Event()
+
+        async def process(message: Any) -> None:
+            async with message.process():
+                got.append(None)
+            if len(got) == number:
+                done.set()
+
+        async with aio.connect(url) as other:
+            channel = await other.channel()
+            declared = await channel.declare_queue(queue.name, durable=True, arguments=arguments)
+            await declared.consume(process)
+            await done.wait()
+
+    def work(number: int) -> None:
+        got.clear()
+        with producer.batch():
+            for _ in range(number):
+                producer.publish(BODY, declare=[queue])
+        if way == "asyncio":
+            runner.run(consume(number))
+            return
+        with connection.Consumer(queue, on_message=take):
+            while len(got) < number:
+                connection.drain_events(timeout=10)
+
+    return work
+
+
 batching = partial(publishing, in_batch=True)
 SHARED = "file://?shared=true"
 CONFIRMS = {"confirm_publish": True}
@@ -214,6 +254,13 @@ OUTBOX_CASES = {
     for name, tasks in (("1 task", 1), ("50 tasks", 50))
 }
 """The cases of the asyncio outbox by name: whether it has a directory, and the number of tasks."""
+BACKLOG_CASES = {
+    f"backlog, {scheme}, {way} callback, {kind or 'default'} queue": (scheme, way, kind)
+    for scheme in ("memory", "amqp")
+    for way in ("blocking", "asyncio")
+    for kind in (None, "quorum")
+}
+"""The cases of `backlog` by name: the URL scheme, the client and the queue type."""
 
 
 def main() -> None:
@@ -235,6 +282,10 @@ def main() -> None:
             if name in OUTBOX_CASES and name not in ready:
                 is_durable, tasks = OUTBOX_CASES[name]
                 ready[name] = outbox(stack, f"amqp://{where}", data if is_durable else None, tasks)
+            elif name in BACKLOG_CASES and name not in ready:
+                scheme, way, kind = BACKLOG_CASES[name]
+                url = f"amqp://{where}" if scheme == "amqp" else "memory://backlog"
+                ready[name] = backlog(stack, url, way, kind)
             elif name not in ready:
                 url, options, make = CASES[name]
                 place = {"file://": data, SHARED: data, "memory://": "bench"}.get(url, where)
