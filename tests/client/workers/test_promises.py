@@ -6,6 +6,8 @@ import time
 import pytest
 
 from minibroker import Broker, ManualClock
+from minibroker_client.workers.stopping import deadlines
+from minibroker_client.workers.worker import lifecycle
 
 from ...support.invariants import check_invariants
 from .simulation import SimulatedLoop, Simulation
@@ -26,6 +28,8 @@ def test_workers_keep_their_promises(imitates_rabbitmq, faults, seed, monkeypatc
         simulation = Simulation(broker, seed, FAULTS[faults], holds_jobs=imitates_rabbitmq)
         with monkeypatch.context() as patch:
             patch.setattr(time, "time", lambda: 1e9 + loop.time())
+            for module in deadlines, lifecycle:  # they compute the time that is left for a stop
+                patch.setattr(module, "monotonic", loop.time)
             runner.run(simulation.run(ticks=240))
         check_invariants(broker._model)
     assert not simulation.broken, "\n".join(map(" ".join, simulation.broken.items()))
