@@ -992,30 +992,18 @@ class Channel:
         if no_local:
             raise NotImplementedError("no_local=True is not supported here or by RabbitMQ")
         slow_start = None if no_ack else self._lifecycle.plan_slow_start(queue)
-        build = self._message_builder(no_ack, slow_start)
+        build = SettledMessage if no_ack else ReceivedMessage
 
         def deliver(delivery: Delivery) -> None:
+            message = build(delivery, self)
+            if slow_start is not None and not slow_start.is_over:
+                self._before_slow_callback(slow_start, message)
             if callback is not None:
-                callback(build(delivery, self))
+                callback(message)
 
         return self._consume(
             queue, deliver, consumer_tag, no_ack, exclusive, arguments, on_cancel, slow_start
         )
-
-    def _message_builder(
-        self, no_ack: bool, slow_start: SlowStart | None
-    ) -> Callable[..., ReceivedMessage]:
-        """Return the function that builds a consumer's message, just before its callback runs."""
-        if slow_start is None:
-            return SettledMessage if no_ack else ReceivedMessage
-
-        def build(delivery: Delivery, channel: Channel, accept: Any = None) -> ReceivedMessage:
-            message = ReceivedMessage(delivery, channel, accept)
-            if not slow_start.is_over:
-                self._before_slow_callback(slow_start, message)
-            return message
-
-        return build
 
     @uninterruptible_if_embedded
     def _before_slow_callback(self, slow_start: SlowStart, message: ReceivedMessage) -> None:

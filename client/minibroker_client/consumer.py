@@ -306,7 +306,7 @@ class Consumer:
             trace_hooks.tracer.on_received(message)
         return message
 
-    def _receiver(
+    def _receiver(  # noqa: C901 -- the hot path
         self, no_ack: bool, queue: Queue | None = None, slow_start: SlowStart | None = None
     ) -> Callable[[Delivery], None]:
         """Build the callback that the transport calls with each delivery from a queue.
@@ -314,7 +314,7 @@ class Consumer:
         Without `queue`, the caller sets `_pulled_from` before each call.
         """
         channel = self.channel
-        build = channel._message_builder(no_ack, slow_start)
+        build = SettledMessage if no_ack else ReceivedMessage
         # Fast path: cache the content type and encoding of the last accepted message, the `accept`
         # set and registry version that allowed it, and its decoder.
         content_type: str | None = None
@@ -326,6 +326,8 @@ class Consumer:
         def receive(delivery: Delivery) -> None:
             nonlocal content_type, encoding, accept, changes, read
             message = build(delivery, channel, self.accept)
+            if slow_start is not None and not slow_start.is_over:
+                channel._before_slow_callback(slow_start, message)
             before, channel._in_callback = channel._in_callback, True
             try:
                 on_message, payload, carried = self.on_message, None, delivery.message
